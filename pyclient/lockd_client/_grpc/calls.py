@@ -104,6 +104,7 @@ class GrpcCall:
         self.was_refused = False  # A server has declined to process it once.
         self.outgoing = bytearray()  # It is kept until the server responds, in case the call must be sent again.
         self.written = 0  # how much of `outgoing` has been put into frames
+        self.credit = 0  # what the server has added to the stream's send window, less what has been sent
         self.has_all_requests = False
         self.incoming = bytearray()  # the start of the next response
         self.unacknowledged = 0  # how much of the stream's receive window has been used

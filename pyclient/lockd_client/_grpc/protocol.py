@@ -1,6 +1,7 @@
 """Implements the client's side of gRPC over one HTTP/2 connection, without I/O.
 
-It follows `doc/PROTOCOL-HTTP2.md` and `doc/http-grpc-status-mapping.md` in gRPC's repository. `h2` implements HTTP/2.
+It follows `doc/PROTOCOL-HTTP2.md` and `doc/http-grpc-status-mapping.md` in gRPC's repository. `h2` implements HTTP/2,
+except for its data and windows, which are left to `flow.py`.
 """
 
 import math
@@ -16,28 +17,19 @@ from h2.errors import ErrorCodes
 from h2.exceptions import H2Error
 from h2.settings import SettingCodes, Settings
 from hyperframe.exceptions import HyperframeError
-from hyperframe.frame import GoAwayFrame, SettingsFrame
+from hyperframe.frame import ContinuationFrame, GoAwayFrame, HeadersFrame, SettingsFrame
 
 from lockd_client._grpc.calls import CODES, Cause, ConnectionFailed, GrpcCall, Status
+from lockd_client._grpc.flow import DATA, END_STREAM, FRAME_HEADER, STREAM_WINDOW, WINDOW_UPDATE, Flow, Violation
 from lockd_client._grpc.quiet_hpack import hpack
 from lockd_client._runtime.process import monotonic
 
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-STREAM_WINDOW = 4 * 1024 * 1024
-"""A server can send this many bytes to a call whose responses are not being read."""
-ACKNOWLEDGE_BYTES = 64 * 1024
-"""A call's window is refilled whenever this much has been read, which also shows the server that the client is alive.
-
-A node pings a client that has been silent for ten seconds. On a slow link, that ping would time out behind the data.
-"""
-CONNECTION_WINDOW = 1 << 30
-"""This window is refilled whether or not responses are read, so that one call never holds up another."""
 FRAME_BYTES_MAX = 256 * 1024
-WRITE_BYTES = 256 * 1024
-"""Each call writes at most this much at a time."""
 STREAM_ID_MAX = (1 << 31) - 1
 
 _FRAME_HEADER_BYTES, _PREFIX_BYTES = 9, 5
+_END_HEADERS = 0x4
 _SETTINGS = {
     SettingCodes.ENABLE_PUSH: 0,
     SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
@@ -76,6 +68,11 @@ class Protocol:
         self._changed = changed
         self._writers: dict[GrpcCall, None] = {}  # These calls have requests left to write.
         self._incoming = bytearray()  # the start of the next frame
+        self._frames = bytearray()  # those for the server, in order
+        self._flow = Flow(self._frames)
+        self.acknowledge = self._flow.acknowledge
+        self._last_stream_id = 0
+        self._is_in_header_block = False
 
         # h2's validation would fail the whole connection if a status message began or ended with a space.
         self._h2 = H2Connection(H2Configuration(client_side=True, validate_inbound_headers=False))
@@ -84,7 +81,8 @@ class Protocol:
         self._h2.local_settings = Settings(client=True, initial_values=_SETTINGS)
         self._h2.max_inbound_frame_size = FRAME_BYTES_MAX
         self._h2.initiate_connection()
-        self._refill_connection_window()
+        self._take_h2_frames()
+        self._flow.refill()
 
     # ---- requests
 
@@ -107,9 +105,12 @@ class Protocol:
         if call.deadline < math.inf:
             headers.append(("grpc-timeout", _timeout_header(call.deadline - time)))
         call.stream_id = self._h2.get_next_available_stream_id()
+        call.credit = 0
+        self._last_stream_id = call.stream_id
         self.is_draining = call.stream_id == STREAM_ID_MAX
         self.calls[call.stream_id] = call
         self._h2.send_headers(call.stream_id, [*headers, *call.metadata])
+        self._take_h2_frames()
         self._writers[call] = None
 
     def write(self, call: GrpcCall) -> None:
@@ -120,30 +121,31 @@ class Protocol:
 
     def ping(self) -> None:
         self._h2.ping(bytes(8))
+        self._take_h2_frames()
 
     def data_to_send(self, *, with_requests: bool) -> bytes:
         """Returns the bytes for the server. Requests that have had to wait are added only `with_requests`."""
-        if with_requests:
+        if with_requests and self._writers:
             for call in list(self._writers):
                 if self._write_frames(call):
                     del self._writers[call]
                     if not call.has_all_requests:
                         self._changed[call] = None
-        return self._h2.data_to_send()
+        data = bytes(self._frames)
+        self._frames.clear()
+        return data
 
     def _write_frames(self, call: GrpcCall) -> bool:
-        """Puts up to WRITE_BYTES of a call's requests into frames, and returns whether none are left."""
-        window = self._h2.local_flow_control_window(call.stream_id)
-        end = min(len(call.outgoing), call.written + min(window, WRITE_BYTES))
-        while call.written < end:
-            frame_end = min(end, call.written + self._h2.max_outbound_frame_size)
-            is_last = call.has_all_requests and frame_end == len(call.outgoing)
-            self._h2.send_data(call.stream_id, bytes(call.outgoing[call.written : frame_end]), end_stream=is_last)
-            call.written = frame_end
-        if call.has_headers:
-            del call.outgoing[: call.written]
-            call.written = 0
-        return call.is_writable
+        """Writes as much of a call's requests as the windows allow, and returns whether none are left."""
+        is_written = self._flow.write(call)
+        if is_written and call.has_all_requests:
+            self._h2.end_stream(call.stream_id)
+            self._h2.clear_outbound_data_buffer()  # The last frame has the flag, so h2 only had to learn of it.
+        return is_written
+
+    def _take_h2_frames(self) -> None:
+        """Queues what `h2` has written. This follows each use of it, so that no data overtakes those frames."""
+        self._frames += self._h2.data_to_send()
 
     # ---- endings
 
@@ -152,6 +154,7 @@ class Protocol:
         if self._is_open(call):
             with suppress(H2Error):  # The connection has failed.
                 self._h2.reset_stream(call.stream_id, ErrorCodes.CANCEL)
+            self._take_h2_frames()
         del self.calls[call.stream_id]
         self._writers.pop(call, None)
         call.status = status
@@ -164,6 +167,7 @@ class Protocol:
             self.end(call, status)
         with suppress(H2Error):  # The connection has failed.
             self._h2.close_connection()
+        self._take_h2_frames()
 
     def _is_open(self, call: GrpcCall) -> bool:
         stream = self._h2.streams.get(call.stream_id)
@@ -173,57 +177,60 @@ class Protocol:
 
     def receive(self, data: bytes) -> None:
         """Handles bytes from the server. Raises ConnectionFailed if they violate HTTP/2."""
-        self._incoming += data
-        try:
-            while frame := self._next_frame():
-                self._on_frame(frame)
-        except (H2Error, HyperframeError, ValueError) as error:
-            raise ConnectionFailed(Cause.NOT_HTTP2, f"the server violated HTTP/2: {error}") from None
-        if self._h2.inbound_flow_control_window < CONNECTION_WINDOW // 2:
-            self._refill_connection_window()
-
-    def acknowledge(self, call: GrpcCall) -> bool:
-        """Lets the server send more to a call whose responses have all been read. Returns whether that was needed."""
-        if call.responses or call.unacknowledged < ACKNOWLEDGE_BYTES or call.status is not None:
-            return False
-        if self._is_open(call):  # The frame that is being handled may have ended the stream.
-            self._h2.increment_flow_control_window(call.unacknowledged, call.stream_id)
-        call.unacknowledged = 0
-        return True
-
-    def _refill_connection_window(self) -> None:
-        self._h2.increment_flow_control_window(CONNECTION_WINDOW - self._h2.inbound_flow_control_window)
-
-    def _next_frame(self) -> bytes:
-        """Removes and returns the next frame, which is empty if it has not arrived completely."""
         incoming = self._incoming
+        incoming += data
         if not self.is_ready and incoming.startswith(_TLS_RECORD_STARTS):
             raise ConnectionFailed(Cause.CLOSED, "the server sent a TLS alert")
-        if len(incoming) < _FRAME_HEADER_BYTES:
-            return b""
-        if not self.is_ready and incoming[3] not in (SettingsFrame.type, GoAwayFrame.type):
-            raise ConnectionFailed(Cause.NOT_HTTP2, "the server does not speak HTTP/2")
-        length = int.from_bytes(incoming[:3], "big")
-        if length > FRAME_BYTES_MAX:
-            raise ConnectionFailed(Cause.NOT_HTTP2, f"the server violated HTTP/2: a frame has {length} bytes")
-        end = _FRAME_HEADER_BYTES + length
-        if len(incoming) < end:
-            return b""
-        frame = bytes(incoming[:end])
-        del incoming[:end]
-        return frame
+        while len(incoming) >= _FRAME_HEADER_BYTES:
+            length_and_kind, flags, stream_id = FRAME_HEADER.unpack_from(incoming)
+            length, kind = divmod(length_and_kind, 256)
+            if not self.is_ready and kind not in (SettingsFrame.type, GoAwayFrame.type):
+                raise ConnectionFailed(Cause.NOT_HTTP2, "the server does not speak HTTP/2")
+            if length > FRAME_BYTES_MAX:
+                raise Violation(f"a frame has {length} bytes")
+            if self._is_in_header_block and kind != ContinuationFrame.type:
+                raise Violation("it interrupted a block of headers")
+            end = _FRAME_HEADER_BYTES + length
+            if len(incoming) < end:
+                return
+            if kind in (DATA, WINDOW_UPDATE):
+                self._on_flow_frame(kind, flags, stream_id & STREAM_ID_MAX, incoming[_FRAME_HEADER_BYTES:end])
+            else:
+                self._on_other_frame(kind, flags, bytes(incoming[:end]))
+            del incoming[:end]
 
-    def _on_frame(self, frame: bytes) -> None:
-        if frame[3] == GoAwayFrame.type:  # h2 would refuse the responses that follow it: python-hyper/h2#1181
-            self._on_goaway(frame)
+    def _on_flow_frame(self, kind: int, flags: int, stream_id: int, payload: bytearray) -> None:
+        """Handles a DATA or WINDOW_UPDATE frame. One for a closed stream may have crossed the client's reset."""
+        call = self.calls.get(stream_id)
+        if call is None and (stream_id or kind == DATA) and (stream_id > self._last_stream_id or stream_id % 2 == 0):
+            raise Violation("it used a stream that was never opened")
+        if kind == WINDOW_UPDATE:
+            self._flow.on_window_update(call, stream_id, payload)
             return
-        for event in self._h2.receive_data(frame):
-            if call := self.calls.get(getattr(event, "stream_id", 0)):
-                self._on_event(call, event)
-            elif isinstance(event, events.RemoteSettingsChanged):
-                self.is_ready = True
-            elif isinstance(event, events.RequestReceived):  # h2 would keep any number of such streams.
-                raise ConnectionFailed(Cause.NOT_HTTP2, "the server violated HTTP/2: it opened a stream")
+        data = self._flow.on_data(call, flags, payload)
+        if call is not None:
+            self._on_data(call, data)
+            if flags & END_STREAM and call.status is None:
+                self._on_trailers(call, {})
+
+    def _on_other_frame(self, kind: int, flags: int, frame: bytes) -> None:
+        self._is_in_header_block = kind in (HeadersFrame.type, ContinuationFrame.type) and not flags & _END_HEADERS
+        try:
+            if kind == GoAwayFrame.type:  # h2 would refuse the responses that follow it: python-hyper/h2#1181
+                self._on_goaway(frame)
+                return
+            for event in self._h2.receive_data(frame):
+                if call := self.calls.get(getattr(event, "stream_id", 0)):
+                    self._on_event(call, event)
+                elif isinstance(event, events.RemoteSettingsChanged):
+                    self.is_ready = True
+                    self._flow.initial_window = self._h2.remote_settings.initial_window_size
+                    self._flow.frame_bytes_max = self._h2.remote_settings.max_frame_size
+                elif isinstance(event, events.RequestReceived):  # h2 would keep any number of such streams.
+                    raise Violation("it opened a stream")
+        except (H2Error, HyperframeError, ValueError) as error:
+            raise Violation(str(error)) from None
+        self._take_h2_frames()
 
     def _on_goaway(self, data: bytes) -> None:
         if not self.is_ready:
@@ -237,8 +244,6 @@ class Protocol:
 
     def _on_event(self, call: GrpcCall, event: Any) -> None:
         match event:
-            case events.DataReceived():
-                self._on_data(call, event.data, event.flow_controlled_length)
             case events.ResponseReceived():
                 self._on_headers(call, event.headers, is_last=event.stream_ended is not None)
             case events.TrailersReceived():
@@ -270,9 +275,10 @@ class Protocol:
         elif not headers.get(b"content-type", b"application/grpc").startswith(b"application/grpc"):
             self.end(call, Status("UNKNOWN", f"the server responded with {_text(headers[b'content-type'])}, not gRPC"))
 
-    def _on_data(self, call: GrpcCall, data: bytes, window_used: int) -> None:
+    def _on_data(self, call: GrpcCall, data: bytearray) -> None:
+        if not call.has_headers:
+            raise Violation("it sent data before headers")
         call.incoming += data
-        call.unacknowledged += window_used
         while len(call.incoming) >= _PREFIX_BYTES:
             length = int.from_bytes(call.incoming[1:_PREFIX_BYTES], "big")
             if problem := _problem_with_message(call, length):

@@ -9,7 +9,7 @@ from hyperframe.frame import HeadersFrame, PingFrame, WindowUpdateFrame
 from lockd_client._grpc import connection
 from lockd_client._grpc.calls import Cause
 from lockd_client._grpc.channel import CONNECT_TIMEOUTS_S
-from lockd_client._grpc.protocol import STREAM_WINDOW, WRITE_BYTES
+from lockd_client._grpc.flow import STREAM_WINDOW, WRITE_BYTES
 from tests.client.grpc_layer import frames
 
 WINDOW_MAX = 2**31 - 1

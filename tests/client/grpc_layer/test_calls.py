@@ -10,7 +10,7 @@ from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 from hyperframe.frame import DataFrame, HeadersFrame, PingFrame, RstStreamFrame, WindowUpdateFrame
 
-from lockd_client._grpc import protocol
+from lockd_client._grpc import flow, protocol
 from lockd_client._grpc.calls import Cause
 from lockd_client._grpc.connection import PING_AFTER_S, PING_TIMEOUT_S
 from lockd_client._runtime import greenlets
@@ -25,9 +25,9 @@ REFUSED = ErrorCodes.REFUSED_STREAM
 @pytest.fixture
 def small_windows(monkeypatch):
     """Gives each stream a window of 100 kB, and the connection one of 200 kB."""
-    monkeypatch.setattr(protocol, "STREAM_WINDOW", 100_000)
+    monkeypatch.setattr(flow, "STREAM_WINDOW", 100_000)
     monkeypatch.setitem(protocol._SETTINGS, SettingCodes.INITIAL_WINDOW_SIZE, 100_000)
-    monkeypatch.setattr(protocol, "CONNECTION_WINDOW", 200_000)
+    monkeypatch.setattr(flow, "CONNECTION_WINDOW", 200_000)
 
 
 def ending(client, call):
