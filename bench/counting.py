@@ -48,11 +48,8 @@ BACKLOG_PAIRS, ACCEPT_S = 1_000, 0.00025
 SETTLE_S = 3.0
 SESSION_TTL_S = 60.0
 CLIENT = "client"
-COUNTED_PACKAGES = ("lockd", "pysyncobj")
+COUNTED_PACKAGES = ("lockd", "pysyncobj", "h2.", "hpack.", "hyperframe.")
 """Only calls of these packages count, because the standard library and the other dependencies vary by version."""
-
-HTTP2_PACKAGES = ("h2.", "hpack.", "hyperframe.")
-"""Generated functions count too, except for those of these packages."""
 
 WINDOW_BYTES = 1 << 30
 PREFIX_BYTES = 5
@@ -121,8 +118,7 @@ class Tally:
         """Returns how often a process has called each function, including generated ones such as `__init__`."""
         found = Counter[str]()
         for (caller, module, code), calls in self._calls.items():
-            is_generated = code.co_filename == "<string>" and not module.startswith(HTTP2_PACKAGES)
-            is_counted = module.startswith(COUNTED_PACKAGES) or is_generated
+            is_counted = module.startswith(COUNTED_PACKAGES) or code.co_filename == "<string>"
             if caller == process and is_counted:
                 found[f"{module.rpartition('.')[2]}: {code.co_qualname}"] += calls
         return found
@@ -182,13 +178,17 @@ class Call:
 
 
 class Server:
-    """Stands for a node's gRPC server on one connection. Its windows are so large that they never need an update."""
+    """Stands for a node's gRPC server on one connection. Its own use of h2 counts for nobody.
+
+    Like a node, it updates the windows of the stream and of the connection with each response.
+    """
 
     def __init__(self, cluster: "Cluster", node: int, sock: socket.socket) -> None:
         self._call = partial(Call, cluster, node)
         self._socket = sock
         self._calls: dict[int, Call] = {}
         self._incoming = defaultdict[int, bytearray](bytearray)
+        self._uncounted = context_of("gRPC").run
         self._h2 = H2Connection(H2Configuration(client_side=False, header_encoding="ascii"))
         self._h2.initiate_connection()
         self._h2.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: WINDOW_BYTES})
@@ -200,9 +200,9 @@ class Server:
         if not data:
             asyncio.get_running_loop().remove_reader(self._socket)
             return
-        for event in self._h2.receive_data(data):
+        for event in self._uncounted(self._h2.receive_data, data):
             self._on_event(event)
-        self._flush()
+        self._uncounted(self._flush)
 
     def _on_event(self, event: Any) -> None:
         match event:
@@ -215,8 +215,9 @@ class Server:
 
     def _start(self, stream: int, headers: Any) -> None:
         metadata = [(name, value) for name, value in headers if name.startswith("lockd-")]
-        self._calls[stream] = self._call(dict(headers)[":path"], metadata, partial(self._respond, stream))
-        self._h2.send_headers(stream, [(":status", "200"), ("content-type", "application/grpc")])
+        respond = partial(self._uncounted, self._respond, stream)
+        self._calls[stream] = self._call(dict(headers)[":path"], metadata, respond)
+        self._uncounted(self._h2.send_headers, stream, [(":status", "200"), ("content-type", "application/grpc")])
 
     def _on_data(self, stream: int, data: bytes) -> None:
         incoming = self._incoming[stream]
@@ -227,6 +228,8 @@ class Server:
 
     def _respond(self, stream: int, response: bytes) -> None:
         if call := self._calls.get(stream):
+            self._h2.increment_flow_control_window(1)
+            self._h2.increment_flow_control_window(1, stream)
             self._h2.send_data(stream, len(response).to_bytes(PREFIX_BYTES) + response)
             if call.is_unary:
                 self._h2.send_headers(stream, [("grpc-status", "0")], end_stream=True)
