@@ -202,11 +202,11 @@ class Channel:
         due = math.inf
         for connection in self._connections:
             connection.send()
+            if connection.is_closed:
+                self._connections.remove(connection)
+                self._advance()
+                return
             due = min(due, connection.due)
-        if any(connection.is_closed for connection in self._connections):
-            self._connections = [connection for connection in self._connections if not connection.is_closed]
-            self._advance()
-            return
 
         # The caller may be in the middle of an update, so only the job tells the owners. It does so at its end.
         if self._changed and not self._is_running:

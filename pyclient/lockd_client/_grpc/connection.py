@@ -77,7 +77,7 @@ class Connection:
             self.close()
             return
         try:
-            while self._fill() and self._write():
+            while self._fill() and self._write() and self.protocol.writers:
                 pass
         except ConnectionFailed as error:
             self._fail(error.cause, str(error))

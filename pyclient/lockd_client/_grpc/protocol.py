@@ -66,7 +66,7 @@ class Protocol:
         self._authority = authority
         self._scheme = "https" if is_secure else "http"
         self._changed = changed
-        self._writers: dict[GrpcCall, None] = {}  # These calls have requests left to write.
+        self.writers: dict[GrpcCall, None] = {}  # These calls have requests left to write.
         self._incoming = bytearray()  # the start of the next frame
         self._frames = bytearray()  # those for the server, in order
         self._flow = Flow(self._frames)
@@ -111,13 +111,13 @@ class Protocol:
         self.calls[call.stream_id] = call
         self._h2.send_headers(call.stream_id, [*headers, *call.metadata])
         self._take_h2_frames()
-        self._writers[call] = None
+        self.writers[call] = None
 
     def write(self, call: GrpcCall) -> None:
         """Writes the requests that were added to a call, as far as the server's windows allow."""
-        if not self._writers and self._write_frames(call):
+        if not self.writers and self._write_frames(call):
             return
-        self._writers[call] = None
+        self.writers[call] = None
 
     def ping(self) -> None:
         self._h2.ping(bytes(8))
@@ -125,10 +125,10 @@ class Protocol:
 
     def data_to_send(self, *, with_requests: bool) -> bytes:
         """Returns the bytes for the server. Requests that have had to wait are added only `with_requests`."""
-        if with_requests and self._writers:
-            for call in list(self._writers):
+        if with_requests and self.writers:
+            for call in list(self.writers):
                 if self._write_frames(call):
-                    del self._writers[call]
+                    del self.writers[call]
                     if not call.has_all_requests:
                         self._changed[call] = None
         data = bytes(self._frames)
@@ -156,7 +156,7 @@ class Protocol:
                 self._h2.reset_stream(call.stream_id, ErrorCodes.CANCEL)
             self._take_h2_frames()
         del self.calls[call.stream_id]
-        self._writers.pop(call, None)
+        self.writers.pop(call, None)
         call.status = status
         self._changed[call] = None
 

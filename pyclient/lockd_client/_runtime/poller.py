@@ -364,8 +364,9 @@ def _new_poller() -> Poller:
 
 def prepare() -> Poller:
     """Returns a poller that works, before a call is started. Raises OSError if the process has no free descriptors."""
-    if current().is_outdated:
-        _set_aside()
+    if not (poller := current()).is_outdated:
+        return poller
+    _set_aside()
     return current()
 
 

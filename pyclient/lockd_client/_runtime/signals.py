@@ -45,18 +45,21 @@ class _SignalDeferral:
 
     def __init__(self) -> None:
         self._depth = 0
+        self._main_thread: int | None = None  # its ID, as of the outermost entry
         self._handlers: dict[int, tuple[Handler, object]] = {}  # each with its signal's disposition
         self._pending: dict[int, FrameType | None] = {}
         self._raised: list[BaseException] = []
 
     def __enter__(self) -> None:
-        if threading.get_ident() == threading.main_thread().ident:
+        if self._depth == 0:
+            self._main_thread = threading.main_thread().ident  # A fork or gevent can change it.
+        if threading.get_ident() == self._main_thread:
             if self._depth == 0:
                 self._install()
             self._depth += 1
 
     def __exit__(self, *_: object) -> None:
-        if threading.get_ident() == threading.main_thread().ident:
+        if threading.get_ident() == self._main_thread:
             self._depth = max(0, self._depth - 1)
             if self._depth == 0:
                 self._restore()
@@ -66,7 +69,7 @@ class _SignalDeferral:
 
         If a handler raises, the caller cannot know how far the function got.
         """
-        if not self._depth or threading.get_ident() != threading.main_thread().ident:
+        if not self._depth or threading.get_ident() != self._main_thread:
             return blocks(*arguments)
         depth, self._depth = self._depth, 0
         try:
@@ -84,7 +87,7 @@ class _SignalDeferral:
     def acquire(self, lock: WaitLock, timeout: float = math.inf) -> bool:
         """Acquires a lock, and runs signal handlers within BRIEF_WAIT_S. Returns False after `timeout` seconds."""
         is_native = type(lock).__module__ == "_thread"  # Other greenlets must find their handlers in place.
-        is_main = threading.get_ident() == threading.main_thread().ident
+        is_main = threading.get_ident() == self._main_thread
         if is_native and is_main and timeout > BRIEF_WAIT_S and not self._pending:
             if lock.acquire(timeout=BRIEF_WAIT_S):
                 return self.wait(lambda: True) if self._pending else True
