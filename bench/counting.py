@@ -215,7 +215,10 @@ class Server:
 
     def _start(self, stream: int, headers: Any) -> None:
         metadata = [(name, value) for name, value in headers if name.startswith("lockd-")]
-        respond = partial(self._uncounted, self._respond, stream)
+
+        def respond(response: bytes) -> None:
+            self._uncounted(self._respond, stream, response)
+
         self._calls[stream] = self._call(dict(headers)[":path"], metadata, respond)
         self._uncounted(self._h2.send_headers, stream, [(":status", "200"), ("content-type", "application/grpc")])
 
