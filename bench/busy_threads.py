@@ -80,7 +80,7 @@ def idle_process(leases: int, endpoint: str, seconds: float) -> list[str]:
     command, environment = [sys.executable, "-c", IDLE, str(leases)], os.environ | {"LOCKD_ENDPOINTS": endpoint}
     with psutil.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
         program.stdout.readline()
-        time.sleep(1)  # The process may still be starting.
+        time.sleep(3)  # The process imports the client after a second.
         [process] = program.children()
         nanoseconds = Path(f"/proc/{process.pid}/schedstat")
         before = int(nanoseconds.read_text().split()[0])

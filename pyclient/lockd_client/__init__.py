@@ -13,9 +13,11 @@ The public names are imported on first use. The server imports `lockd_client.pro
 install its fork hooks.
 """
 
+import os
+import sys
 from importlib import import_module
-from typing import TYPE_CHECKING
 
+TYPE_CHECKING = False  # Importing `typing` would slow the start of the renewal process.
 if TYPE_CHECKING:
     from lockd_client._api.current_run import current_lock, current_run
     from lockd_client._async.threads import run_in_thread
@@ -211,3 +213,7 @@ def __getattr__(name: str) -> object:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
+
+
+if sys.platform == "linux" and os.getpid() == 1:  # It may be only the workers of this process that use a client.
+    import_module("lockd_client._renewal.orphans").start_collecting()

@@ -1,11 +1,17 @@
 """This script is the renewal process. It waits until a lease of its parent is overdue, and ends with that parent.
 
-It runs without the site packages, and imports the client only when it has to renew, so that it normally stays small.
-Its input is a socket. The first message has two descriptors: the lease table (`_renewal/table.py`) and the parent's
-status in /proc. Each later one has a client's number, and a file with its settings, which is empty once it has gone.
+It runs without the site packages, and imports the client only once a hold has lasted, so that it normally stays small.
+Its input is a socket. The first message has the parent's release and two descriptors: the lease table
+(`_renewal/table.py`) and the parent's status in /proc. Each later one has a client's number, and a file with its
+settings, which is empty once it has gone.
+
+If it cannot serve, it exits. The parent quotes the last line of its standard error when it explains a loss.
 """
 
 import fcntl
+import gc
+import importlib
+import math
 import mmap
 import os
 import select
@@ -13,6 +19,10 @@ import socket
 import sys
 import time
 from contextlib import suppress
+
+TYPE_CHECKING = False  # Importing `typing` would slow the start.
+if TYPE_CHECKING:
+    from lockd_client._renewer import Renewer
 
 TICK_S = 0.25
 CLOCK_BOOTTIME = 7  # Some of conda's builds of Python do not name it.
@@ -27,8 +37,8 @@ def is_running(memory: int) -> bool:
     return False
 
 
-def may_serve(status: int) -> bool:
-    """Returns whether the parent is not stopped, and still has or can regain all privileges of this process."""
+def check_privileges(status: int) -> None:
+    """Exits unless the parent still has or can regain all privileges of this process."""
     with open("/proc/self/status", "rb") as file:
         own, parent = (
             dict(line.split(b":\t", 1) for line in text.split(b"\n") if b":\t" in line)
@@ -38,14 +48,40 @@ def may_serve(status: int) -> bool:
     ours, theirs = ([set(each.get(name, b"").split(b"\t")[:3]) for name in names] for each in (own, parent))
     has_our_ids = all(map(set.issubset, ours, theirs, strict=False))
     has_more_capabilities = int(own[b"CapPrm"], 16) & ~int(parent[b"CapPrm"], 16)
-    return has_our_ids and not has_more_capabilities and not parent[b"State"].startswith((b"T", b"t"))
+    if not has_our_ids or has_more_capabilities:
+        sys.exit("the program has given up privileges, as with setuid(), since it took the lock")
 
 
-def serve(channel: socket.socket, memory: int, status: int) -> None:
+def is_stopped(status: int) -> bool:
+    return os.pread(status, 1 << 20, 0).partition(b"\nState:\t")[2].startswith((b"T", b"t"))
+
+
+def check_release(release: str) -> None:
+    """Exits unless the files of the client, which can be replaced at any time, are those of the parent's release."""
+    sys.modules.pop(name := "lockd_client._renewal.header", None)
+    if (installed := importlib.import_module(name).RELEASE) != release:
+        sys.exit(f"lockd-client {installed} has been installed over the program's {release}, so restart the program")
+
+
+def load_renewer(release: str, table: mmap.mmap, settings: dict[int, bytes]) -> Renewer:
+    sys.path[:] = os.environ["PYTHONPATH"].split(os.pathsep)
+    gc.disable()  # This saves a fifth of the time.
+    try:
+        from lockd_client._renewer import Renewer
+    finally:
+        gc.enable()
+        check_release(release)
+    importlib.import_module("logging").disable()  # Nobody would read the warnings, which would pile up in memory.
+    return Renewer(table, settings)
+
+
+def serve(channel: socket.socket, release: str, memory: int, status: int) -> None:
+    from lockd_client._renewal.header import Header
+
     table = mmap.mmap(memory, 0)
-    numbers = memoryview(table).cast("d")
+    header = Header(table)
     settings: dict[int, bytes] = {}
-    renewer, listed, soonest, pause = None, 0.0, 0.0, 0.0
+    renewer, serial, soonest, pause = None, 0, 0.0, 0.0
     while is_running(memory):
         if select.select([channel], [], [], pause)[0]:
             client, files, _, _ = socket.recv_fds(channel, 32, 1)
@@ -57,18 +93,18 @@ def serve(channel: socket.socket, memory: int, status: int) -> None:
                 del settings[int(client)]
 
         now = time.clock_gettime(CLOCK_BOOTTIME)
-        if now >= soonest or numbers[0] != listed:  # Only a new lease can be overdue sooner than the last scan found.
-            listed = numbers[0]
-            times = numbers[2 : 2 + int(numbers[1])]
-            soonest = min(times, default=float("inf"))
-            is_needed = soonest <= now and may_serve(status)
-            if is_needed and renewer is None:
-                sys.path[:] = os.environ["PYTHONPATH"].split(os.pathsep)
-                from lockd_client._renewer import Renewer
-
-                renewer = Renewer(table, settings)
-            if renewer is not None:
-                renewer.renew([slot for slot, overdue in enumerate(times) if overdue <= now] if is_needed else [])
+        if soonest <= now or header.last_serial != serial:  # Only a new entry can be overdue before `soonest`.
+            serial = header.last_serial
+            soonest = min(header.overdue_at[: header.slots_used], default=math.inf)
+        if renewer is None and min([soonest, *header.prepare_at[: header.slots_used]]) <= now:
+            check_privileges(status)
+            renewer = load_renewer(release, table, settings)
+            header.ready_at = now = time.clock_gettime(CLOCK_BOOTTIME)
+        if renewer is not None and soonest <= now and not is_stopped(status):
+            check_privileges(status)
+            renewer.serve([slot for slot, at in enumerate(header.overdue_at[: header.slots_used]) if at <= now])
+        elif renewer is not None:
+            renewer.serve([])
         pause = min(TICK_S, soonest - now) if soonest > now else TICK_S
 
 
@@ -78,9 +114,11 @@ def main() -> None:
     for descriptor in map(int, os.listdir("/proc/self/fd")):
         os.closerange(max(3, descriptor), descriptor + 1)  # These are the parent's inheritable ones.
     channel = socket.socket(fileno=0)
-    _, files, _, _ = socket.recv_fds(channel, 32, 2)
+    release, files, _, _ = socket.recv_fds(channel, 64, 2)
+    sys.path.append(os.path.dirname(os.path.dirname(__file__)))
+    check_release(release.decode())
     with suppress(ProcessLookupError):  # The parent has just ended.
-        serve(channel, *files)
+        serve(channel, release.decode(), *files)
     os._exit(0)  # Exit handlers would wait for the calls in progress.
 
 

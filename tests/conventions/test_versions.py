@@ -8,6 +8,7 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 import lockd
+from lockd_client._renewal import header
 from tests.compatibility.released import COMMITS, NoHistory, unpack
 from tests.conventions.sources import ROOT
 from tests.docs.runbooks.transcripts import CURRENT_BUILD
@@ -32,6 +33,7 @@ def version_at(commit: str, folder: Path) -> Any:
 def test_both_distributions_and_the_module_have_one_version():
     daemon, client = project("pyproject.toml"), project("pyclient/pyproject.toml")
     assert daemon["version"] == client["version"] == lockd.__version__
+    assert lockd.__version__ == header.RELEASE
 
 
 def test_lockd_declares_the_dependencies_and_entry_points_of_its_bundled_client():

@@ -109,10 +109,13 @@ class Setbacks(NamedTuple):
             (*others, (failure.endpoint, failure.summary)), failures, time, self.pause, self.without_progress
         )
 
-    def as_loss(self, *, ttl: float, unrenewed: float, progress_within: float, why_alone: str, unanswered: str) -> Loss:
+    def as_loss(
+        self, *, ttl: float, unrenewed: float, progress_within: float, about_process: str, unanswered: str
+    ) -> Loss:
         """Explains a lease that has not been renewed for `unrenewed` seconds.
 
-        `unanswered` is the endpoint of a renewal that has had no response, if there is one.
+        `about_process` says why the renewal process did not make up for a pause. `unanswered` is the endpoint of a
+        renewal that has had no response, if there is one.
         """
         facts = [f"No renewal succeeded for {unrenewed:.1f} s, and the TTL is {ttl:g} s."]
         errors = self.errors
@@ -129,17 +132,28 @@ class Setbacks(NamedTuple):
             " ".join(facts),
             endpoints=tuple(endpoint for endpoint, _ in errors),
             last_error=self._replace(errors=errors).last_error,
-            advice=_pause_advice(why_alone) if self.pause and not self.without_progress else "",
+            advice="" if self.without_progress else about_process,
         )
 
 
-def _pause_advice(why_alone: str) -> str:
-    if not why_alone:
-        return "Its renewal process did not renew it either. Usually the process or its host was suspended."
+NO_SETBACKS = Setbacks()
+
+PROCESS_SUSPENDED = "Its renewal process did not renew it either. Usually the process or its host was suspended."
+PROCESS_NOT_READY = (
+    "Its renewal process was not ready in time, as happens on a host that is short of CPU. Use a longer TTL."
+)
+
+
+def no_process(why: str) -> str:
     return (
-        f"If a long C call or a busy loop kept the GIL, no renewal process could take over, because {why_alone}. Use a "
+        f"If a long C call or a busy loop kept the GIL, no renewal process could take over, because {why}. Use a "
         "longer TTL, or run the program under `lockd run`."
     )
 
 
-NO_SETBACKS = Setbacks()
+def process_failed(how: str) -> str:
+    return f"Its renewal process could not take over, because it {how}."
+
+
+def process_unanswered(why: str) -> str:
+    return f"Its renewal process tried to renew it, without success ({why.rstrip('.')})."

@@ -33,9 +33,9 @@ class Holder(psutil.Popen):
     def wait_until_busy(self) -> None:
         assert self.line() == "busy"
 
-    def go_on(self) -> str:
+    def go_on(self, keys: bytes = b".") -> str:
         """Ends the C call, and returns the next line of output."""
-        os.write(self.stdin.fileno(), b".")
+        os.write(self.stdin.fileno(), keys)
         return self.line()
 
     def renewal_process(self) -> psutil.Process:

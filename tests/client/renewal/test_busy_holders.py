@@ -154,7 +154,55 @@ def test_holder_that_was_cut_off_in_a_c_call_knows_at_its_next_check(cluster, en
             program.wait_until_busy()
             proxy.refuse()
             eventually(lambda: not observer.is_locked("cut"))
-            assert "Its renewal process did not renew it either" in program.go_on()
+            error = program.go_on()
+            assert "Its renewal process" in error
+            assert "suspended" not in error
+
+
+def test_released_locks_pass_on_during_a_c_call_and_only_once(environment, observer, capfd):
+    script = """
+    client = LockdClient()
+    session = client.open_session(ttl=600)
+    nested, outer = (client.lock(f"released/{name}", ttl=600, reentrant=True) for name in ("nested", "outer"))
+    locks = [
+        client.lock("released/plain", ttl=600),
+        client.lock("released/without-ttl", ttl=0),
+        client.lock("released/in-session", session=session),
+        *[nested, nested, outer],
+    ]
+    for lock in [outer, *locks]:
+        lock.acquire()
+    client._transport._job.run_soon = lambda: None  # The poller gets no turn.
+    for lock in locks:
+        lock.release(wait=False)
+    c_call()
+    del client._transport._job.run_soon
+    print(client.is_locked("released/outer"))
+    """
+    with holder(script, environment) as program:
+        program.wait_until_busy()
+        freed = "plain", "without-ttl", "in-session", "nested"
+        eventually(lambda: not any(observer.is_locked(f"released/{name}") for name in freed))
+        eventually(lambda: observer.holders("released/outer")[0].count == 1)
+        assert program.go_on() == "True"
+    assert capfd.readouterr().err == ""
+
+
+def test_break_of_one_hold_leaves_the_others_of_its_session_held_in_a_c_call(environment, observer):
+    script = f"""
+    client = LockdClient()
+    session = client.open_session(ttl={TTL})
+    locks = [client.lock(name, session=session) for name in ("session/broken", "session/other")]
+    for lock in locks:
+        lock.acquire()
+    c_call()
+    print([lock.owned for lock in locks])
+    """
+    with holder(script, environment) as program:
+        program.wait_until_busy()
+        observer.break_hold(observer.holders("session/broken")[0].token, reason="test", stop_within=0)
+        sleep_in_real_time(1.25 * TTL)
+        assert program.go_on() == "[False, True]"
 
 
 def test_error_says_why_a_program_had_no_renewal_process(environment, observer):

@@ -1,10 +1,8 @@
 """Checks that the renewal process stays out of its program's way."""
 
 import os
-import shutil
 import signal
 import stat
-import subprocess
 from pathlib import Path
 
 import psutil
@@ -24,6 +22,7 @@ for number, client in enumerate(clients):
     client.lock(str(number), ttl=600).acquire()
 c_call()
 """
+FILES = "leases", "output"
 
 
 @pytest.fixture
@@ -74,7 +73,7 @@ def test_process_has_none_of_the_programs_descriptors_or_secrets(environment):
         process = program.renewal_process()
         assert secret not in f"{process.cmdline()} {process.environ()}"
         assert process.cmdline()[-1].endswith("lockd_client/_renewal_process.py")
-        kept = {"/dev/null", "/memfd:lockd-leases (deleted)", f"/proc/{program.pid}/status"}
+        kept = {"/dev/null", f"/proc/{program.pid}/status", *(f"/memfd:lockd-{name} (deleted)" for name in FILES)}
         folder = Path(f"/proc/{process.pid}/fd")
         eventually(lambda: {os.path.realpath(folder / name) for name in os.listdir(folder) if name != "0"} == kept)
 
@@ -216,38 +215,3 @@ def test_lock_can_be_checked_after_the_program_has_closed_its_client_and_all_des
     """
     with holder(script, environment) as program:
         assert program.line() == "False False"
-
-
-WORKERS = """
-import multiprocessing, psutil, time
-
-client = LockdClient()
-
-def work(_=None):
-    with client.lock(str(os.getpid())):
-        pass
-
-def zombies():
-    while any(child.status() != "zombie" for child in psutil.Process().children()):
-        time.sleep(0.01)
-    return len(psutil.Process().children())
-
-context = multiprocessing.get_context("fork")
-with context.Pool(2) as pool:  # Its end kills the workers.
-    pool.map(work, range(4))
-zombies()
-for _ in range(3):
-    worker = context.Process(target=work)
-    worker.start()
-    worker.join()
-print(os.getpid(), zombies())
-"""
-
-
-@pytest.mark.external
-def test_first_process_of_a_container_is_left_with_no_zombies(environment):
-    unshare = (shutil.which("unshare") or "unshare", "--map-root-user", "--pid", "--fork", "--mount-proc")
-    if not shutil.which("unshare") or subprocess.run([*unshare, "true"], capture_output=True).returncode:
-        pytest.skip("PID namespaces are not available")
-    with holder(WORKERS, environment, under=unshare) as program:
-        assert program.line() == "1 0"

@@ -32,7 +32,7 @@ def node():
 @pytest.fixture
 def client(node, monkeypatch):
     monkeypatch.setattr(launcher, "launcher", None)
-    monkeypatch.setattr(launcher.Launcher, "attend", lambda _: None)
+    monkeypatch.setattr(launcher.Launcher, "ensure_running", lambda _: None)
     with LockdClient(port=node.port) as client:
         yield client
 
@@ -48,12 +48,12 @@ def renew(client):
             assert shared is not None
             if not renewers:
                 renewers.append(Renewer(shared.table._memory, shared._settings))
-                stack.callback(renewers[0].renew, [])
+                stack.callback(renewers[0].serve, [])
             for lease in leases:
                 entry = shared.table.entry(lease.listing.slot)
                 overdue = entry._replace(deadline=system_readings()[0] + TTL / 3)
-                shared.table.write_entry(lease.listing.slot, overdue, 0)
-            renewers[0].renew([lease.listing.slot for lease in leases])
+                shared.table.write_entry(lease.listing.slot, overdue)
+            renewers[0].serve([lease.listing.slot for lease in leases])
             return [call for each in renewers[0]._clients.values() for call in each.calls.values()]
 
         yield renew
@@ -170,17 +170,128 @@ def test_rotated_token_reaches_the_process_even_if_its_file_has_gone(node, clien
         assert credentials.metadata == (("authorization", "Bearer " + "b" * 41),)
 
 
-def test_session_is_not_extended_while_the_program_has_not_heard_of_a_hold_that_was_taken(node, client, renew):
-    lock, lease = held(client, session=client.open_session(ttl=TTL))
-    node._keepalive = lambda _: lockd_pb2.KeepAliveResponse(lease_remaining_ms=1000 * TTL, taken=[lock.token])
+def report_as_taken(node, *tokens):
+    node._keepalive = lambda _: lockd_pb2.KeepAliveResponse(lease_remaining_ms=1000 * TTL, taken=tokens)
+
+
+def renew_session(renew, lease):
+    """Makes the renewer renew a session, even if it has just done so."""
+    shared, slot = lease.listing.launcher.table, lease.listing.slot
+    if last := shared.reply(slot, lease.listing.serial):
+        shared.write_reply(slot, last._replace(number=last.number + 1, left=1))
     finished(renew(lease))
+    eventually(lambda: lease.listing.renewal(now()).deadline > now() + TTL / 2)
+
+
+@pytest.fixture
+def one_taken(node, client, renew):
+    """Returns a lock that only the renewer knows to have been taken, another of its session, and their lease."""
+    session = client.open_session(ttl=TTL)
+    (taken, lease), (other, _) = held(client, session=session), held(client, "b", session=session)
+    report_as_taken(node, taken.token)
+    renew_session(renew, lease)
+    lease.deadline = now()
+    return taken, other, lease
+
+
+def raises_lock_lost(call):
+    with pytest.raises(LockLost):
+        call()
+    return True
+
+
+@pytest.mark.parametrize(
+    "is_lost",
+    [
+        lambda lock: not lock.owned,
+        lambda lock: lock.remaining() == 0,
+        lambda lock: raises_lock_lost(lock.check),
+        lambda lock: raises_lock_lost(lock.release),
+        lambda lock: lock.time_to_stop() == 0,
+    ],
+    ids=["owned", "remaining", "check", "release", "time_to_stop"],
+)
+def test_reply_for_a_session_ends_only_the_hold_that_was_taken(one_taken, is_lost):
+    taken, other, _ = one_taken
+    assert is_lost(taken)
+    assert other.remaining() > TTL / 2
+
+
+def test_hold_that_the_renewer_found_taken_is_reported_at_the_sessions_next_turn(node, client, one_taken):
+    taken, other, lease = one_taken
+    report_as_taken(node)
     with client._transport.locked_engine() as engine:
-        assert lease.listing.renewal(now()) is None
-        lease.next_renewal = now()
         engine.leases.keep(lease)
-    eventually(lambda: lease.last_taken)
-    finished(renew(lease))
-    assert eventually(lambda: lease.listing.renewal(now()))[1] > now()
+    eventually(taken.lost.is_set)
+    assert taken.time_to_stop() == 0
+    assert not other.lost.is_set()
+
+
+def test_taken_hold_stays_in_the_replies_after_the_nodes_have_forgotten_it(node, renew, one_taken):
+    taken, other, lease = one_taken
+    report_as_taken(node, 1001)
+    renew_session(renew, lease)
+    assert not taken.owned
+    assert other.owned
+
+
+def test_reply_leaves_out_the_taken_holds_that_the_program_knows_of(node, client, renew, one_taken):
+    *_, lease = one_taken
+    with client._transport.locked_engine() as engine:
+        lease.last_taken = 1002
+        engine.leases.on_keep(lease)
+    report_as_taken(node, 1001, 1002, 1003)
+    renew_session(renew, lease)
+    assert lease.listing.renewal(now()).taken == (1003,)
+
+
+def test_reply_whose_tokens_were_overwritten_does_not_count(one_taken):
+    taken, _, lease = one_taken
+    lease.listing.launcher.table._memory[table._RING_AT] ^= 1
+    assert not taken.owned
+
+
+def prepare_at(lease):
+    return lease.listing.launcher.table.header.prepare_at[lease.listing.slot]
+
+
+def test_process_is_asked_to_prepare_for_a_session_only_while_its_oldest_hold_lasts(client):
+    session = client.open_session(ttl=TTL)
+    first, lease = held(client, session=session)
+    for_first = prepare_at(lease)
+    second, _ = held(client, "b", session=session)
+    assert prepare_at(lease) == for_first
+    first.release()
+    assert for_first < prepare_at(lease) < math.inf
+    second.release()
+    assert prepare_at(lease) == math.inf
+
+
+def test_released_lock_asks_nothing_more_of_the_process(client):
+    lock, lease = held(client, ttl=TTL, wait_for_release=False)
+    header = lease.listing.launcher.table.header
+    assert prepare_at(lease) < math.inf
+    lock.release()
+    used = header.slots_used
+    eventually(lambda: {*header.prepare_at[:used], *header.overdue_at[:used]} == {math.inf})
+
+
+def test_loss_says_that_the_process_was_not_ready_in_time(client):
+    _, lease = held(client)
+    header = lease.listing.launcher.table.header
+    header.ready_at = math.inf
+    assert "was not ready in time" in lease.explain(now() + TTL).advice
+    header.ready_at = 0
+    assert "suspended" in lease.explain(now() + TTL).advice
+
+
+def test_loss_says_that_the_nodes_did_not_answer_the_process(node, client, renew):
+    _, lease = held(client)
+    node.before.append(node.hang)
+    calls = renew(lease)
+    assert "tried to renew it, without success (no node answered)" in lease.explain(now() + TTL).advice
+    eventually(lambda: node.resume() or calls[0].result)
+    eventually(lambda: "suspended" in lease.explain(now() + TTL).advice)
 
 
 def test_renewal_is_not_retried_once_its_lock_is_released(node, client, renew):

@@ -230,12 +230,22 @@ def test_a_wait_outlasts_an_outage_that_is_longer_than_the_timeout() -> None:
         assert "job" in node.holds
 
 
-@pytest.mark.parametrize(("loss", "code"), [("hold._until = 0; hold.held", 3), ("client.close()", 0)])
-def test_exit_in_on_lost_ends_the_process_unless_it_closed_the_client(cluster: Cluster, loss: str, code: int) -> None:
+@pytest.mark.parametrize(
+    ("loss", "asked", "code"),
+    [
+        ("hold._until = 0; hold.held", 3, 3),
+        ("hold._until = 0; hold.held", 0, 1),
+        ("hold._until = 0; hold.held", 256, 1),
+        ("client.close()", 4, 0),
+    ],
+)
+def test_exit_in_on_lost_fails_the_process_unless_it_closed_the_client(
+    cluster: Cluster, loss: str, asked: int, code: int
+) -> None:
     program = f"""
         import sys, threading, time
         if not os.fork():
-            hold = client.acquire("exit {code}", on_lost=lambda _: sys.exit(3))
+            hold = client.acquire("exit {asked}", on_lost=lambda _: sys.exit({asked}))
             {loss}
             while threading.active_count() > 1:
                 time.sleep(0.01)
@@ -456,9 +466,11 @@ def test_renewal_process_works_under_gevent_and_never_runs_sys_executable(cluste
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can change its user")
 def test_renewal_process_ends_when_the_program_gives_up_privileges(cluster: Cluster) -> None:
     code = """
-        client.acquire("root")
+        hold = client.acquire("root")
         os.setuid(65534)
-        os.wait()
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+        hold._until = lockd_http._now()
+        raises(LockLost, "has given up privileges", hold.check)
     """
     run_busy(code, *cluster.endpoints())
 
@@ -506,5 +518,27 @@ def test_lock_works_without_a_renewal_process_and_its_loss_says_why(
         assert children() == []
         hold._until = lockd_http._now()
         raises(LockLost, "there is no renewal process .*{cause}", hold.check)
+    """
+    run_busy(code, *cluster.endpoints())
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "cause"),
+    [
+        ("", "os.kill(*children(), signal.SIGKILL)", "killed by signal 9"),
+        ("lockd_http.__version__ = '0.1'", "", "replaced by another release"),
+    ],
+    ids=["killed", "upgraded"],
+)
+def test_loss_says_how_the_renewal_process_had_ended(cluster: Cluster, before: str, after: str, cause: str) -> None:
+    code = f"""
+        {before}
+        hold = client.acquire({cause!r})
+        {after}
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+        hold._until = lockd_http._now()
+        raises(LockLost, {cause!r}, hold.check)
+        client.acquire("after it was {cause}")  # This starts another.
+        raises(LockLost, {cause!r}, hold.check)
     """
     run_busy(code, *cluster.endpoints())
