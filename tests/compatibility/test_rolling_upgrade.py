@@ -10,6 +10,7 @@ import pytest
 
 from lockd.machine.constants import VERSION
 from lockd.machine.versions import LIMIT_VARIABLE
+from lockd_client import Unsupported
 from tests.cli.command import run
 from tests.compatibility import rich
 from tests.compatibility.data import cluster_for, wire_to
@@ -69,6 +70,17 @@ class Fleet:
                 assert everything(wire, ()) | {"delays": {}} == self.state, f"node {id} tells something else"
 
 
+def interventions_are_refused(cluster: Cluster) -> None:
+    """Checks what an operator is told by node 1, which is upgraded, and by node 2, which is not."""
+    for id in (1, 2):
+        with cluster.client(id, timeout=TIMEOUT_S) as client:
+            job = client.periodic_jobs()[0]
+            with pytest.raises(Unsupported, match="[Uu]pgrade"):
+                client.pause_job(job.name, 60, reason="repairs")
+            with pytest.raises(Unsupported, match="[Uu]pgrade"):
+                client.cancel_run(job.name, job.last_attempt.key, reason="it hangs")
+
+
 @pytest.mark.external
 @pytest.mark.parametrize("commit", long_unless_newest(distinct_releases()))
 def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
@@ -88,6 +100,7 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
             fleet.change(1, to_released=False)
             for leader in (1, 2):
                 cluster.make_leader(leader)
+                interventions_are_refused(cluster)
                 fleet.work()
             fleet.change(2, to_released=False, loses_disk=True)
             for id in (2, 1):
