@@ -103,6 +103,9 @@ def test_paused_job_is_shown_and_not_run_and_quiet_hosts_print_nothing(sh, cli):
     code, stdout, stderr = sh.run(f"{RUN} -- echo ran")
     assert (code, stdout) == (1, "")
     assert ": repairs\nTo try again, resume the job and forget the record: lockd runs forget" in stderr
+    forgetting = cli("runs forget job --job")
+    assert forgetting.exit_code == 1
+    assert "Resume it first:\nlockd runs resume job" in forgetting.stderr
     assert cli("runs resume job").exit_code == 0
     history = cli("history job").stdout
     assert "paused for 2h00m by " in history

@@ -270,7 +270,7 @@ def forget_command(
     if job == (run_key is not None):
         raise click.UsageError(f"pass either KEY or --job; for the keys, {see('runs list')}")
     with connected(cluster) as client:
-        is_forgotten = client.forget_job(name) if run_key is None else client.forget_run(name, run_key)
+        is_forgotten = _forget_job(client, name) if run_key is None else client.forget_run(name, run_key)
     if as_data or output == "json":
         print_json({"name": name, "key": run_key or "", "forgotten": is_forgotten})
     if is_forgotten:
@@ -278,6 +278,18 @@ def forget_command(
     if run_key is None:
         exits.fail(_not_a_job(name), exits.ANSWER_IS_NO)
     exits.fail(f"{escaped(name)} has no record with the key {escaped(run_key)}; {see('runs list')}", exits.ANSWER_IS_NO)
+
+
+def _forget_job(client: "LockdClient", name: str) -> bool:
+    from lockd_client import CallFailed
+
+    try:
+        return client.forget_job(name)
+    except CallFailed as error:
+        if error.reason != "BUSY":
+            raise
+        problem = f"{escaped(name)} is paused, and forgetting it would let it start again"
+        exits.fail(f"{problem}. Resume it first:\n{command_line('runs resume', name)}", exits.ANSWER_IS_NO)
 
 
 def _forget_prefix(prefix: str, cluster: Cluster, *, as_data: bool) -> None:
