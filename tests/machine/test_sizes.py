@@ -33,6 +33,16 @@ def refused() -> list[c.Command]:
     return [lock(name), lock(name)]
 
 
+def held_back() -> list[c.Command]:
+    name = text(50)
+    return [
+        lock(name, once=c.Once("cancelled", 1_000, period_ms=1_000)),
+        c.CancelRun(call=call(), request=request(), name=name, key="cancelled", reason=text(400), owner=text(20)),
+        c.SetPause(call=call(), request=request(), name=name, duration_ms=1_000, reason=text(400), owner=text(20)),
+        lock(name, once=c.Once("skipped", 1_000, period_ms=1_000)),
+    ]
+
+
 def credential() -> c.CreateCredential:
     return c.CreateCredential(
         call=call(),
@@ -51,6 +61,7 @@ KINDS: dict[str, Callable[[], list[c.Command]]] = {
     "holds with much metadata": lambda: [lock(text(9), metadata=tuple((text(9), text(9)) for _ in range(90)))],
     "sets": lambda: [lock(*(text(12) for _ in range(64)))],
     "runs": lambda: [lock(text(50), once=c.Once(text(64), 1_000, period_ms=1_000), owner=text(20))],
+    "cancelled runs and paused jobs": held_back,
     "waits": waiting,
     "sessions": lambda: [open_session(owner=text(20))],
     "requests that were refused": refused,
