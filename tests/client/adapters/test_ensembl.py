@@ -498,12 +498,12 @@ def test_errors_of_the_locker_do_not_repeat_a_password(locker: ResourceLocker) -
         assert "s3cr3t" not in str(raised.value)
 
 
-def test_error_does_not_repeat_a_password_that_an_earlier_release_stored(
-    locker: ResourceLocker, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(resources, "without_password", str)
-        lock = locker.lock(ANN, DB.replace("user@", "user:s3cr3t@"), "write")
-    assert "s3cr3t" in lock.resource.uri
-    with pytest.raises(LockException, match=f"Resource {DB} has active locks"):
-        locker.delete_resource(lock.resource)
+def test_error_does_not_repeat_a_password_that_an_earlier_release_stored(lockd_server, monkeypatch) -> None:
+    monkeypatch.setattr("lockd.access.passwords.without_password", str)
+    with ResourceLocker(f"lockd://{lockd_server.endpoint}") as locker:
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr(resources, "without_password", str)
+            lock = locker.lock(ANN, DB.replace("user@", "user:s3cr3t@"), "write")
+        assert "s3cr3t" in lock.resource.uri
+        with pytest.raises(LockException, match=f"Resource {DB} has active locks"):
+            locker.delete_resource(lock.resource)
