@@ -24,3 +24,11 @@ async def test_http_api_can_set_a_quota_report_its_usage_and_remove_it():
         assert quota["holds"] == {"most": 1, "used": 1}
         assert (await http.delete("/v1/quotas", params={"prefix": "ci/"})).json()["removed"]
         assert (await http.get("/v1/quotas")).json()["quotas"] == []
+
+
+async def test_highest_limit_removes_that_limit_and_keeps_the_others():
+    async with running_with_http() as (_, http):
+        await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 0, "waiters": 7})
+        answer = await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 2**32 - 1})
+        assert answer.json()["quota"] == {"prefix": "ci/", "identity": "", "waiters": {"most": 7, "used": 0}}
+        assert (await http.post("/v1/lock", json={"name": "ci/a"})).json()["acquired"]

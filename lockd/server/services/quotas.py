@@ -8,6 +8,7 @@ from lockd.access.admission import Admission
 from lockd.access.authorization import AccessPolicy
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
+from lockd.machine.quotas import QUOTA_MAX
 from lockd.server.services.translate import Fields, RequestContext, request
 from lockd.server.services.unary import Method, answer
 from lockd.serving.caller import Caller
@@ -87,7 +88,11 @@ def nearly_used(policy: AccessPolicy, credential: str) -> list[Fields]:
 
 
 def _quotas(bounds: Iterable[o.QuotaUsage]) -> Iterator[Fields]:
-    """Groups consecutive limits that have the same prefix and identity into the fields of one Quota message."""
+    """Groups consecutive limits that have the same prefix and identity into the fields of one Quota message.
+
+    A limit of QUOTA_MAX is left out, because setting that is the way to remove one limit of several.
+    """
     for (prefix, identity), limits in groupby(bounds, lambda bound: (bound.prefix, bound.identity)):
-        found: Fields = {_FIELDS[bound.counts]: {"most": bound.most, "used": bound.used} for bound in limits}
+        kept = (bound for bound in limits if bound.most < QUOTA_MAX)
+        found: Fields = {_FIELDS[bound.counts]: {"most": bound.most, "used": bound.used} for bound in kept}
         yield {"prefix": prefix, "identity": identity, **found}

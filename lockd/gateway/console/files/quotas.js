@@ -16,7 +16,7 @@ const KINDS = [
 ];
 const EVERY_MS = 5000;
 const ROWS = 50;
-const LIMIT_MAX = 2 ** 32 - 1;
+const NO_LIMIT = 2 ** 32 - 1;
 
 function usage(used, most, isNearlyFull = false) {
   const state = !most ? "blocked" : used >= most ? "used up" : isNearlyFull && "nearly used up";
@@ -61,23 +61,20 @@ function edit(quota) {
     .map(([name, label]) =>
       field(
         label,
-        h("input", { name, type: "number", min: 0, max: LIMIT_MAX, value: quota?.[name]?.most }),
+        h("input", { name, type: "number", min: 0, max: NO_LIMIT, value: quota?.[name]?.most }),
         name === "sessions" && "Only for an identity.",
       ),
     );
-  const empty = quota ? "Clear a limit to remove it, which lifts the others for an instant." : "Fill in at least one.";
+  const empty = quota ? "Clear a limit to remove it." : "Fill in at least one.";
   const hint = h("p", {}, `${empty} A limit of 0 blocks all new requests.`);
   const title = quota ? ["Change the quota of ", said(quota.prefix || quota.identity)] : "Add a quota";
-  dialog(title, [!quota && subject, limits, hint], "Save", async ({ kind, subject, ...given }) => {
+  dialog(title, [!quota && subject, limits, hint], "Save", async ({ kind, subject, ...given }, { request }) => {
     const which = quota ? { prefix: quota.prefix, identity: quota.identity } : { [kind]: subject };
     const numbers = Object.entries(given).filter(([, value]) => value !== "");
     if (!numbers.length) throw refusal(quota ? "To remove all limits, use “Remove…”." : "Fill in at least one limit.");
-    // The API cannot remove a single limit. Neither call has a request ID, because a repeat must make both again.
-    if (Object.keys(given).some((name) => quota?.[name] && given[name] === "")) {
-      tell("The quota may have no limits until you have saved it.", "failed");
-      await ask("DELETE", "quotas", { query: which });
-    }
-    await ask("POST", "quotas", { body: { ...which, ...Object.fromEntries(numbers) } });
+    const cleared = Object.keys(given).filter((name) => quota?.[name] && given[name] === "");
+    const changes = Object.fromEntries([...numbers, ...cleared.map((name) => [name, NO_LIMIT])]);
+    await ask("POST", "quotas", { body: { ...which, ...changes, request } });
     tell("The quota was saved.");
     reloadQuotas();
   });
