@@ -1,5 +1,6 @@
 """Tests that the console's forms do their work once, say what has happened, and explain mistakes."""
 
+import re
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -144,7 +145,9 @@ def test_period_in_the_future_is_refused_in_the_words_of_the_form(page: Page) ->
     expect(page.locator("#trouble")).to_contain_text("“From” must be in the past.")
 
 
-def test_quota_form_explains_bad_numbers_and_removes_a_cleared_limit(page: Page, node: Nodes) -> None:
+def test_quota_form_explains_bad_numbers_and_removes_a_cleared_limit(
+    page: Page, node: Nodes, client: LockdClient
+) -> None:
     node.post("quotas", prefix="few/", holds=5, waiters=7)
     page.goto("/ui/quotas")
     row(page, "few/").get_by_role("button", name="Change…").click()
@@ -154,6 +157,13 @@ def test_quota_form_explains_bad_numbers_and_removes_a_cleared_limit(page: Page,
         press(page, "Save")
         expect_error(page, "“Held locks” must be a whole number from 0 to 4,294,967,295.")
     fill(page, {"Held locks": "", "Waiters": "1e1"})
+    page.route("**/v1/quotas", lambda route: route.abort() if route.request.method == "POST" else route.continue_())
+    press(page, "Save")
+    expect_error(page, "It is not known whether")
+    (quota,) = [each for each in client.list_quotas() if each.prefix == "few/"]
+    assert quota.holds
+    assert quota.waiters
+    page.unroute("**/v1/quotas")
     lose_response(page, "**/v1/quotas")
     press(page, "Save")
     expect_error(page, "It is not known whether")
@@ -266,7 +276,7 @@ def test_allowing_a_run_again_keeps_a_success_that_came_later(
 ) -> None:
     attempt(node, job, "tuesday")
     page.goto(f"/ui/lock?name={job}")
-    page.locator("#failure").get_by_role("button").click()
+    page.locator("#failure").get_by_role("button", name="Allow to run again…").click()
     attempt(node, job, "tuesday", succeeded=True)
     press(page, "Allow")
     expect_notice(page, "has been attempted again in the meantime. Nothing was changed.")
@@ -274,14 +284,43 @@ def test_allowing_a_run_again_keeps_a_success_that_came_later(
     assert client.forget_run(job, "tuesday")
 
 
-def test_job_with_a_period_is_next_due_when_the_next_period_starts(chromium: Browser, node: Nodes, job: str) -> None:
+def test_job_with_a_period_is_next_due_at_a_time_whose_zone_is_named(chromium: Browser, node: Nodes, job: str) -> None:
     year = datetime.now(UTC).year + 1
     with looking(chromium, node.url(), timezone_id="Asia/Tokyo", locale="en-US") as page:
         for key, period_ms, due in (
-            (f"{year}-03-29T10:00Z/1h", DAY_MS // 24, "Mar 29, 20:00in "),
-            (f"{year}-03-29T06:00/6h", DAY_MS // 4, "Mar 29, 12:00in the job's time zone"),
-            (f"{year}-03-29/1d", DAY_MS, "Mar 30, 00:00in the job's time zone"),
+            (f"{year}-03-29T10:00Z/1h", DAY_MS // 24, r"^Mar 29, 20:00\sGMT\+9in "),
+            (f"{year}-03-29/1d", DAY_MS, r"^by \w+ \d+, \d\d:\d\d\sGMT\+9in (23\sh|1\sd)"),  # Its key has no zone.
         ):
             attempt(node, job, key, period_ms, succeeded=True)
             page.goto("/ui/jobs")
-            expect(row(page, job)).to_contain_text(due)
+            expect(row(page, job).locator("[data-label='Next due']")).to_have_text(re.compile(due))
+
+
+def test_closing_a_session_records_who_did_it_and_why(page: Page, node: Nodes) -> None:
+    session = node.post("sessions", owner="idler", ttlMs=DAY_MS // 24)["sessionId"]
+    node.post("lock", name="in-session", sessionId=session)
+    page.goto("/ui/sessions?owner=idler")
+    press(page, "Close…")
+    press(page, "Close the session")
+    expect_error(page, "“Reason” is required.")
+    fill(page, {"Reason": "host retired", "Your name": "ann"})
+    press(page, "Close the session")
+    expect_notice(page, "The session of idler was closed.")
+    page.goto("/ui/lock?name=in-session")
+    expect(page.locator("#history")).to_contain_text("broken by ann: host retired")
+
+
+def test_page_of_a_lock_shows_the_broken_tree_locks_that_covered_it(page: Page, node: Nodes) -> None:
+    def hold() -> str:
+        return str(node.post("lock", name="copse/", mode="EXCLUSIVE_TREE", owner="bob")["token"])
+
+    token = hold()
+    page.goto("/ui/lock?name=copse/oak")
+    expect(page.locator("#holders")).to_contain_text("bob")
+    node.post("unlock", token=token, force=True, reason="bob is away", owner="ann")
+    expect(page.locator("#trees tr")).to_contain_text(re.compile("^bobcopse/.*broken by ann: bob is away"))
+    for _ in range(6):  # The timeline merges these, and they are more than the table shows.
+        node.post("unlock", token=hold())
+    page.reload()
+    expect(page.locator("#trees tr")).to_have_count(5)
+    expect(page.locator("#trees tr").last).to_contain_text("broken by ann: bob is away")

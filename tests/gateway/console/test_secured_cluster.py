@@ -73,6 +73,17 @@ def test_owner_without_the_admin_role_can_stop_its_working_holder(page: Page, cl
         expect(page.locator("#history")).to_contain_text("broken by ci: wrong branch")
 
 
+def test_only_an_admin_is_offered_to_cancel_a_run_or_pause_its_job(page: Page, cluster: Nodes) -> None:
+    with cluster.client(token="ci") as ci, ci.run_lock("ci/nightly", every=86_400):
+        for identity, buttons in (("ci", []), ("admin", ["Cancel the run…", "Pause…"])):
+            visit(page, "/ui/lock?name=ci/nightly", cluster.secured.secret(identity))
+            expect(page.locator("#job")).to_contain_text("has been running")
+            expect(page.locator("#job button")).to_have_text(buttons)
+            expect(page.locator("#runs button")).to_have_count(len(buttons) // 2)
+            press(page, "Sign out")
+            expect(page.get_by_role("dialog")).to_be_visible()
+
+
 def test_token_whose_response_was_lost_is_created_once_and_shown(
     page: Page, cluster: Nodes, client: LockdClient
 ) -> None:

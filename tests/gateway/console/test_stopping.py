@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import Browser, Page, Route, expect
 
 from lockd_client import LockdClient
-from tests.gateway.console.browsing import PHONE, Nodes, check, looking, row
+from tests.gateway.console.browsing import PHONE, Nodes, check, fill, looking, row
 
 pytestmark = [pytest.mark.long("browses many pages"), pytest.mark.usefixtures("client")]
 
@@ -101,12 +101,15 @@ def test_stop_whose_outcome_cannot_be_learned_is_reported_as_unknown(page: Page)
 def test_closing_a_session_stops_its_working_holders_first(page: Page, node: Nodes, client: LockdClient) -> None:
     session = as_worker(node, "sessions", owner="busy", ttlMs=600_000)["sessionId"]
     token = as_worker(node, "lock", name="job", sessionId=session, inUse=True)["token"]
+    as_worker(node, "lock", name="beside", sessionId=session)
     page.goto("/ui/sessions?owner=busy")
     page.get_by_role("button", name="Close…").click()
+    fill(page, {"Reason": "it hangs", "Your name": "ann"})
     with page.expect_response("**/v1/unlock"):
         page.get_by_role("button", name="Close the session").click()
     expect(page.get_by_role("dialog")).to_contain_text(WAITING)
     assert client.holders("job")[0].stopping
+    assert client.IsLocked("beside")
     later = as_worker(node, "lock", name="later", sessionId=session, inUse=True)["token"]
     as_worker(node, "unlock", token=token)
     expect(page.get_by_role("dialog")).to_contain_text("told to stop using later")
@@ -120,6 +123,7 @@ def test_cancelling_the_wait_for_a_session_leaves_it_open(page: Page, node: Node
     as_worker(node, "lock", name="job", sessionId=session, inUse=True)
     page.goto("/ui/sessions?owner=slow")
     page.get_by_role("button", name="Close…").click()
+    fill(page, {"Reason": "it hangs", "Your name": "ann"})
     page.get_by_role("button", name="Close the session").click()
     expect(page.get_by_role("dialog")).to_contain_text(WAITING)
     page.get_by_role("button", name="Cancel").click()

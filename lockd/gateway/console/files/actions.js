@@ -1,20 +1,16 @@
 // The dialogs that release, break and ask for a lock, and that set the size of a semaphore.
 
 import { ask } from "./api.js";
-import { choice, h, said } from "./dom.js";
-import { keepName, nameField } from "./fields.js";
+import { h, said } from "./dom.js";
+import { keepName, nameField, reasonField, stopField } from "./fields.js";
 import { dialog, field, may, tell } from "./frame.js";
 import { isFreeze, nameOf } from "./modes.js";
 import { actor } from "./spans.js";
 import { plural } from "./times.js";
 import { STOP_MS, canStop, unlock } from "./unlocking.js";
 
-const STOPS = [
-  ["wait until it stops or its lease ends", STOP_MS.wholeLease],
-  ["break the lock at once", STOP_MS.atOnce],
-];
-
 const IS_TOLD = " is told to stop. The next waiter gets the lock when it has stopped, or when its lease has ended.";
+const STARTS_AGAIN = "After a break, another host starts this run again. To prevent that, cancel the run instead.";
 
 /** Opens the dialog that releases a lock, as its owner would. It is not for a holder that could be told to stop. */
 export function release(holder, done) {
@@ -40,14 +36,9 @@ export function breakHold(holder, done) {
   const force = may("ADMIN"); // Others can only tell a holder of their own identity to stop.
   const fields = [
     h("p", {}, said(holder.owner || "Someone"), effect, more),
-    canStop(holder) &&
-      force &&
-      field(
-        "If the holder is still working",
-        choice("stopMs", STOPS),
-        "If it loses the lock before it has stopped, its work may overlap the next holder's.",
-      ),
-    field("Reason", h("input", { name: "reason", required: true, maxlength: 512 }), "Recorded with your name."),
+    holder.key && h("p", {}, STARTS_AGAIN),
+    canStop(holder) && force && stopField(),
+    reasonField(),
     nameField(),
   ];
   dialog(

@@ -1,7 +1,8 @@
 // The fields that several dialogs share.
 
-import { h } from "./dom.js";
+import { choice, h } from "./dom.js";
 import { field, node } from "./frame.js";
+import { STOP_MS } from "./unlocking.js";
 
 const NAME = "lockd.name";
 
@@ -15,4 +16,19 @@ export const nameField = () =>
     "Your name",
     h("input", { name: "owner", required: true, maxlength: 256, value: myName(), autocomplete: "name" }),
     "Shown to other users.",
+  );
+
+export const reasonField = (hint = "Recorded with your name.") =>
+  field("Reason", h("input", { name: "reason", required: true, maxlength: 512 }), hint);
+
+const STOPS = [
+  ["wait until it stops or its lease ends", STOP_MS.wholeLease],
+  ["break the lock at once", STOP_MS.atOnce],
+];
+
+export const stopField = () =>
+  field(
+    "If the holder is still working",
+    choice("stopMs", STOPS),
+    "If it loses the lock before it has stopped, its work may overlap the next holder's.",
   );

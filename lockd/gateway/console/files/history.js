@@ -6,7 +6,7 @@ import { pager } from "./forms.js";
 import { live } from "./frame.js";
 import { modeOf, slotRanges } from "./modes.js";
 import { actor, outcome, timelineOf } from "./spans.js";
-import { briefMoment, plural, preciseDuration } from "./times.js";
+import { briefMoment, duration, plural, preciseDuration } from "./times.js";
 
 const ROWS = 20;
 const EVERY_MS = 5000;
@@ -57,7 +57,22 @@ function replacement(entry, token, other, direction) {
   return [direction === "to" ? "handed over to " : "taken over from ", other && said(other.owner || "someone"), which];
 }
 
+const INTERVENTIONS = {
+  EVENT_CANCELLED: ({ key }) => ["cancelled run ", said(key)],
+  EVENT_PAUSED: ({ pauseMs }) => `paused the job for ${duration(pauseMs)}`,
+  EVENT_RESUMED: () => "resumed the job",
+};
+
+function interventionLine(entry) {
+  return tableRow({ key: `0 ${entry.revision}` }, actor(entry), [
+    cell("Start", entry.endedUnixMs > 0 && briefMoment(entry.endedUnixMs, true)),
+    ["Held for", "Waited", "Mode", "Token"].map((label) => cell(label)),
+    cell("Outcome", INTERVENTIONS[entry.end](entry), entry.why && [": ", said(entry.why)]),
+  ]);
+}
+
 function line(entry, byToken) {
+  if (entry.end in INTERVENTIONS) return interventionLine(entry);
   const { token, owner, identity, replaces, replacedBy, asked } = entry;
   const [began, waited, outage] = [entry.beganUnixMs, entry.waitedMs, entry.outageMs].map(Number);
   const lasted = entry.end === "EVENT_UNSPECIFIED" ? null : Number(entry.endedMs) - Number(entry.beganMs) + outage;

@@ -5,8 +5,8 @@ import { badge } from "./badges.js";
 import { cell, h, said, tableRow } from "./dom.js";
 import { node } from "./frame.js";
 import { lockLink } from "./links.js";
-import { failureNote, hasFailed, recordOf, runBadge, runner } from "./runs.js";
-import { briefMoment, count, duration } from "./times.js";
+import { byWhom, failureNote, hasFailed, recordOf, runBadge, runner, stateOf } from "./runs.js";
+import { briefMoment, count, duration, zonedMoment } from "./times.js";
 
 const JOBS_PER_CALL = 1000;
 
@@ -16,9 +16,10 @@ function visibleParts(prefix) {
   return node.prefixes.filter((each) => each.startsWith(prefix));
 }
 
-const worstFirst = (jobs) => [...jobs].sort((one, other) => other.overdue - one.overdue || other.failed - one.failed);
+const worstFirst = (jobs) =>
+  [...jobs].sort((one, other) => other.overdue - one.overdue || other.failed - one.failed || other.paused - one.paused);
 
-/** Loads about `most` of the jobs whose names begin with a prefix, and puts the overdue and failed ones first. */
+/** Loads about `most` of the jobs whose names begin with a prefix, and puts the overdue, failed and paused ones first. */
 export async function loadJobs(prefix, most, signal) {
   const jobs = new Map();
   const limit = Math.min(most, JOBS_PER_CALL);
@@ -47,41 +48,51 @@ export async function markForgotten(jobs, signal) {
 
 const note = (...text) => h("small", {}, text);
 
-function status({ overdue, overdueUnixMs, failed, lastAttempt }) {
+function status({ overdue, overdueUnixMs, failed, paused, pause, lastAttempt }) {
+  if (paused) return [badge("paused"), note(`until ${zonedMoment(pause.untilUnixMs)}`), note(byWhom(pause))];
   if (overdue) return [badge("overdue"), note(`since ${briefMoment(overdueUnixMs)}`), failureNote(lastAttempt)];
-  return [runBadge(lastAttempt), failed && lastAttempt.held ? note("after a failure") : failureNote(lastAttempt)];
+  const isRetry = failed && stateOf(lastAttempt) === "running";
+  return [runBadge(lastAttempt), isRetry ? note("after a failure") : failureNote(lastAttempt)];
 }
+
+const VERBS = { running: "is running", stopping: "is stopping", cancelled: "was cancelled", skipped: "failed" };
 
 function attempt(run) {
-  const outcome = run.succeeded ? "succeeded" : run.held ? "is running" : "failed";
   const when = !run.succeeded && `, ${briefMoment(run.beganUnixMs)}`;
-  return [runner(run), note(`attempt ${count(run.attempts)} ${outcome}`, when)];
+  return [runner(run), note(`attempt ${count(run.attempts)} ${VERBS[stateOf(run)] ?? stateOf(run)}`, when)];
 }
 
-// The key of a period is its start, as in 2026-03-29/1d. Only that of a short period has a time zone, which is UTC.
-const PERIOD_KEY = /^(\d{4}-\d\d-\d\d)(T\d\d:\d\d(?::\d\d)?)?(Z?)\/\d+[dhms]$/;
+// The key of a period is its start. Only that of a short period, such as 2026-03-29T10:00Z/1h, has a time zone.
+const UTC_PERIOD_KEY = /^(\d{4}-\d\d-\d\dT\d\d:\d\d(?::\d\d)?Z)\/\d+[dhms]$/;
 
-/** Says when a job is next due. With a period, that is when the next one starts, which only the key tells. */
-function nextDue({ periodMs, lastAttempt, dueUnixMs }) {
-  const [, date, time = "T00:00", isUtc] = (periodMs > 0 && lastAttempt.key.match(PERIOD_KEY)) || [];
-  const start = Date.parse(`${date}${time}Z`) + Number(periodMs);
-  if (start && !isUtc) {
-    const withoutZone = new Date(start).toISOString().slice(0, -1);
-    return [briefMoment(Date.parse(withoutZone)), note("in the job's time zone")];
-  }
+/** Says when a job is next due, and how far off that is.
+ *
+ *  With a period, that is when the next one starts. If its time zone is unknown, it has started by `dueUnixMs`.
+ */
+export function nextDue({ periodMs, lastAttempt, dueUnixMs, pause }) {
+  const hasSkipped = Number(pause?.untilUnixMs) > Number(lastAttempt.beganUnixMs);
+  const start = periodMs > 0 && !hasSkipped && Date.parse(lastAttempt.key.match(UTC_PERIOD_KEY)?.[1]) + Number(periodMs);
   const due = start || dueUnixMs;
   const left = due - node.unixMs;
-  return [briefMoment(due), note(left > 0 ? `in ${duration(left)}` : `${duration(-left)} ago`)];
+  const text = `${periodMs > 0 && !start ? "by " : ""}${zonedMoment(due)}`;
+  return [text, left > 0 ? `in ${duration(left)}` : `${duration(-left)} ago`];
 }
 
-export function jobRow(job) {
-  const { name, periodMs, schedule, lastSuccess } = job;
-  const at = lastSuccess?.endedUnixMs;
-  const often = schedule ? h("code", {}, said(schedule)) : `every ${duration(periodMs)}`;
-  return tableRow({ key: name }, [lockLink(name), note(often)], [
+/** Says when a job last succeeded, and how long ago that was. */
+export function lastSuccess(job) {
+  const at = job.lastSuccess?.endedUnixMs;
+  return at ? [briefMoment(at), `${duration(node.unixMs - at)} ago`] : ["none recorded"];
+}
+
+export const scheduleOf = ({ schedule, periodMs }) =>
+  schedule ? h("code", {}, said(schedule)) : `every ${duration(periodMs)}`;
+
+const withNote = ([text, more]) => [text, more && note(more)];
+
+export const jobRow = (job) =>
+  tableRow({ key: job.name }, [lockLink(job.name), note(scheduleOf(job))], [
     cell("Status", status(job), job.isForgotten && note("may run again")),
-    cell("Next due", nextDue(job)),
-    cell("Last success", lastSuccess ? [briefMoment(at), note(`${duration(node.unixMs - at)} ago`)] : "none recorded"),
+    cell("Next due", job.paused ? "after the pause" : withNote(nextDue(job))),
+    cell("Last success", withNote(lastSuccess(job))),
     cell("Last attempt", attempt(job.lastAttempt)),
   ]);
-}

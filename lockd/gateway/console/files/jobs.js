@@ -25,12 +25,14 @@ async function load(signal) {
 function show({ jobs, isCut, prefix, rows }) {
   const overdue = jobs.filter((job) => job.overdue).length;
   const failed = jobs.filter((job) => job.failed).length;
+  const paused = jobs.filter((job) => job.paused).length;
   put(
     byId("summary"),
     jobs.length > 0 && [
       h("span", {}, plural(jobs.length, "job", "jobs")),
       tally(overdue, "overdue"),
       tally(failed, "failed"),
+      paused > 0 && tally(paused, "paused"),
     ],
   );
   put(byId("cut"), isCut && `Only ${count(jobs.length)} of the jobs are listed and counted. Type a prefix to see others.`);

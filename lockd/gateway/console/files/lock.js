@@ -11,10 +11,12 @@ import { button, isMine, live, may } from "./frame.js";
 import { recorded, showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
 import { isFreeze, modeOf, nameOf, slotRanges } from "./modes.js";
-import { showRuns } from "./run_records.js";
+import { cancelButton } from "./run_actions.js";
+import { showRuns, shownJob } from "./run_records.js";
 import { semaphoreOf, slotMap } from "./slots.js";
 import { actor } from "./spans.js";
 import { clock, count, duration, plural, wallMoment } from "./times.js";
+import { showTreesAbove } from "./trees_above.js";
 import { canStop } from "./unlocking.js";
 
 const name = new URLSearchParams(location.search).get("name") ?? "";
@@ -25,6 +27,7 @@ const TREES_MAX = 3;
 let limit = 100;
 let chain = new Map();
 let heldBy = null;
+let coveredBy = [];
 let moreAt = -Infinity;
 
 /** Loads the lock. The chain of waits is loaded less often. It and the history are reloaded if the holders change. */
@@ -35,6 +38,9 @@ async function load() {
     reloadHistory();
     reloadRuns();
   }
+  const trees = lock.holders.filter((each) => each.tree).map((each) => each.token);
+  if (coveredBy.some((token) => !trees.includes(token))) reloadTrees();
+  coveredBy = trees;
   if (holders !== heldBy || performance.now() - moreAt > MORE_EVERY_MS) {
     chain = await chainOf(name, lock);
     [heldBy, moreAt] = [holders, performance.now()];
@@ -206,6 +212,12 @@ function releaseSteps(holder) {
       ["Or make sure that it has stopped, and break ", it(), " at once."],
     ];
   }
+  if (holder.key) {
+    return [
+      ["Wait for ", who(holder), " to finish run ", said(holder.key), "."],
+      ["Or cancel that run, if it hangs. If you only break ", it(), ", the next caller starts the run again."],
+    ];
+  }
   return [
     askStep(holder, ["release ", it()]),
     Number(holder.ttlMs)
@@ -217,13 +229,18 @@ function releaseSteps(holder) {
   ];
 }
 
-/** Returns the Ask, Release and Break buttons of a holder. They name the lock if it is not this page's lock. */
+/** Returns the Cancel, Ask, Release and Break buttons of a holder. They name the lock if it is not this page's lock. */
 function buttons(holder) {
   // A holder that is working has to be told to stop first, which always counts as a break.
   const isOwn = may("LOCK") && isMine(holder);
   const mayBreak = may("ADMIN") || (isOwn && canStop(holder));
   const what = () => (holder.name === name && !holder.tree ? "" : [" ", nameOf(holder)]);
+  // A run that may overlap also holds NAME@KEY, but its record is under NAME. The job's card has a button of its own.
+  const isOverlap = holder.names > 1 && holder.name.endsWith(`@${holder.key}`);
+  const run = { ...holder, name: isOverlap ? holder.name.slice(0, -holder.key.length - 1) : holder.name, held: true };
+  const hasCancel = holder.key && holder.token !== shownJob?.lastAttempt.token;
   return buttonRow(
+    hasCancel && cancelButton(run, () => [reload, reloadRuns].forEach((each) => each())),
     may("LOCK") && !holder.asked && button("Ask to release…", () => askFor(holder, reload)),
     isOwn && !canStop(holder) && button(["Release", what(), " as owner…"], () => release(holder, reload)),
     mayBreak && button(["Break", what(), " by force…"], () => breakHold(holder, reload), "danger"),
@@ -307,3 +324,4 @@ byId("timeline").href = pageUrl("timeline", { name });
 const reload = live(load, show, POLL_MS);
 const reloadHistory = showHistory(name);
 const reloadRuns = showRuns(name);
+const reloadTrees = showTreesAbove(name);

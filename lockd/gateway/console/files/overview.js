@@ -5,7 +5,7 @@ import { Problem, scan } from "./api.js";
 import { badge, tally } from "./badges.js";
 import { activityCharts } from "./charts.js";
 import { hasAllWaits, lengthOf, showCoverage, unknownIn } from "./coverage.js";
-import { byId, h, put, said, showItems } from "./dom.js";
+import { byId, h, joined, put, said, showItems } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { live, may, node } from "./frame.js";
 import { jobRow, loadJobs, markForgotten } from "./job_list.js";
@@ -13,7 +13,7 @@ import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
 import { periodPicker } from "./period.js";
-import { whyFailed } from "./runs.js";
+import { byWhom, stateOf, whyFailed } from "./runs.js";
 import { timelineOf, timelineOfRefusals } from "./spans.js";
 import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
 
@@ -72,10 +72,12 @@ function showAttention({ overdue = 0, failed = 0, examples = [] } = {}) {
   byId("attention-more").textContent = isCut ? `Only ${examples.length} are shown. See all jobs` : "See all jobs";
 }
 
-function attentionLine({ name, overdue, overdueUnixMs, failed, lastAttempt }) {
-  const failure = failed && (lastAttempt.held ? "running again" : whyFailed(lastAttempt));
+function attentionLine({ name, overdue, overdueUnixMs, failed, paused, lastAttempt }) {
+  const running = `running${failed ? " again" : ""} for ${duration(node.unixMs - lastAttempt.beganUnixMs)}`;
+  const why = lastAttempt.cancelled ? ["cancelled ", byWhom(lastAttempt.cancelled)] : failed && whyFailed(lastAttempt);
   const when = overdue ? `since ${briefMoment(overdueUnixMs)}` : briefMoment(lastAttempt.beganUnixMs);
-  return line(name, lockLink(name), [when, failure && [" · ", failure]], badge(overdue ? "overdue" : "failed"));
+  const details = [when, stateOf(lastAttempt) === "running" ? running : why, paused && "paused"].filter(Boolean);
+  return line(name, lockLink(name), joined(details, " · "), badge(overdue ? "overdue" : "failed"));
 }
 
 /** Searches the jobs by name. Unlike the search of locks, this needs a leader, so an error is shown in its place. */

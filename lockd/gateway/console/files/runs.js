@@ -1,12 +1,20 @@
-// Describes the last attempt at a run.
+// Describes the last attempt at a run, and who has cancelled it or paused its job.
 
 import { ask } from "./api.js";
 import { badge } from "./badges.js";
 import { h, said } from "./dom.js";
+import { actor } from "./spans.js";
 
-/** Returns a badge with the state of a run's last attempt. */
-export const runBadge = ({ succeeded, held }) => badge(succeeded ? "succeeded" : held ? "running" : "failed");
+/** Returns the state of a run in one word. */
+export function stateOf({ succeeded, held, cancelled, paused }) {
+  if (succeeded) return "succeeded";
+  if (cancelled) return held ? "stopping" : "cancelled";
+  return held ? "running" : paused ? "skipped" : "failed";
+}
 
+export const runBadge = (run) => badge(stateOf(run));
+
+const NOT_FOUND = 127;
 const FAILURES = {
   FAILURE_EXIT_CODE: (code) => `exit code ${code}`,
   FAILURE_SIGNAL: (code) => `killed by signal ${code}`,
@@ -15,13 +23,22 @@ const FAILURES = {
   FAILURE_ERROR: () => "exception",
   FAILURE_EXPIRED: () => "host lost",
   FAILURE_BROKEN: () => "lock broken",
-  FAILURE_NOT_STARTED: (code) => (code === 127 ? "command missing" : "not started"),
+  FAILURE_NOT_STARTED: (code) => (code === NOT_FOUND ? "command missing" : "not started"),
 };
 
 /** Returns why a run's last attempt failed, or undefined if the cluster does not know that. */
 export const whyFailed = ({ failure, failureCode }) => FAILURES[failure]?.(failureCode);
 
-export const failureNote = (run) => whyFailed(run) && h("small", {}, whyFailed(run));
+/** Says who has cancelled a run or paused a job, and why. */
+export const byWhom = (intervention) => ["by ", actor(intervention), ": ", said(intervention.reason)];
+
+/** Says why a run has not succeeded, or returns undefined. */
+export function whyUnfinished(run) {
+  if (run.cancelled) return byWhom(run.cancelled);
+  return run.paused ? ["paused ", byWhom(run.paused)] : whyFailed(run);
+}
+
+export const failureNote = (run) => whyUnfinished(run) && h("small", {}, whyUnfinished(run));
 
 export const runner = (run) => said(run.owner || run.identity || "someone");
 
@@ -29,4 +46,14 @@ export const runner = (run) => said(run.owner || run.identity || "someone");
 export const recordOf = async ({ name, key }, signal) =>
   (await ask("GET", "runs", { query: { name, key }, signal })).runs[0];
 
+/** Returns whether a run is over without a success: it has failed, or was cancelled or skipped. */
 export const hasFailed = (run) => !run.succeeded && !run.held;
+
+/** Returns how many attempts at a run count. One that did not start does not. */
+export const attemptsUsed = ({ attempts, failure }) => attempts - (failure === "FAILURE_NOT_STARTED");
+
+/** Returns whether a run has had all the attempts that its last caller allowed. */
+export const isUsedUp = (run) => run.maxAttempts > 0 && attemptsUsed(run) >= run.maxAttempts;
+
+/** Returns whether a run is going on, or would be attempted again. */
+export const canCancel = (run) => !run.succeeded && !run.cancelled && (run.held || !(run.isFinal || isUsedUp(run)));

@@ -2,8 +2,9 @@
 
 import { ask } from "./api.js";
 import { actionsCell, byId, cell, h, said, showTable, tableRow } from "./dom.js";
+import { keepName, nameField, reasonField } from "./fields.js";
 import { pager, searchForm } from "./forms.js";
-import { button, dialog, isMine, live, may, node, tell } from "./frame.js";
+import { button, dialog, isMine, live, may, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
 import { duration, plural } from "./times.js";
 import { stopSession } from "./unlocking.js";
@@ -38,12 +39,14 @@ function close(session) {
   const [locks, requests] = [plural(session.holds, "lock", "locks"), plural(session.waiters, "request", "requests")];
   const text = `This releases ${locks} and removes ${requests} from the queues.`;
   const more = " Work under those locks is told to stop first, and has until the end of the lease to confirm that.";
+  const recorded = `Recorded with your name for ${may("ADMIN") ? "each of its locks" : "the work that is stopped"}.`;
   dialog(
     ["Close the session of ", said(session.owner || "someone"), "?"],
-    h("p", {}, text, more),
+    [h("p", {}, text, more), reasonField(recorded), nameField()],
     "Close the session",
-    async (_given, { closed: cancelled, progress }) => {
-      const unconfirmed = await stopSession(session.sessionId, node.identity, progress, cancelled);
+    async (given, { closed: cancelled, progress }) => {
+      keepName(given.owner);
+      const unconfirmed = await stopSession(session.sessionId, { ...given, force: may("ADMIN") }, progress, cancelled);
       if (cancelled.aborted) return tell("The session was not closed, but its work has been told to stop.", "failed");
       await ask("DELETE", `sessions/${session.sessionId}`);
       const closed = ["The session of ", said(session.owner || "someone"), " was closed."];

@@ -17,8 +17,9 @@ const TRANSIENT = [0, 429, 502, 503, 504];
 /** Sends an Unlock with the given fields. It returns at the first answer, and any wait goes on in the background. */
 export async function unlock(holder, fields, verb, done) {
   const body = { token: holder.token, name: holder.tree ? "" : holder.name, ...fields };
-  const answer = await ask("POST", "unlock", { body });
-  if (answer.outcome === "STOPPING") follow(holder, verb, body).then(done);
+  const send = () => ask("POST", "unlock", { body });
+  const answer = await send();
+  if (answer.outcome === "STOPPING") followStop(holder, send, (last) => report(holder, verb, last)).then(done);
   else await report(holder, verb, answer);
   done();
 }
@@ -26,39 +27,43 @@ export async function unlock(holder, fields, verb, done) {
 /** Returns whether a hold has a holder that could confirm a stop. No process stays behind a freeze. */
 export const canStop = (holder) => holder.inUse && !isFreeze(holder);
 
-/** Tells the working holders in a session to stop, and waits for their holds to end. Returns how many did not confirm.
+/** Ends the holds of a session with `fields`, which say by whom and why. Returns how many holders did not confirm a stop.
  *  It calls `waiting` with a sentence about each wait, and gives up once the signal `closed` aborts.
  */
-export async function stopSession(sessionId, owner, waiting, closed) {
+export async function stopSession(sessionId, fields, waiting, closed) {
   const told = new Set();
   let unconfirmed = 0;
   while (!closed.aborted) {
     // The session may acquire further locks during a wait.
-    const holders = (await workingHolders(sessionId)).filter(({ token }) => !told.has(token));
+    const left = (await holdersOf(sessionId)).filter(({ token }) => !told.has(token));
+    const working = left.filter((holder) => holder.inUse);
+    // The other holds may protect that work too, so they end last. Only force records who has ended them.
+    const holders = working.length || !fields.force ? working : left;
     if (!holders.length) break;
     const stops = [];
     for (const holder of holders) {
       told.add(holder.token);
-      const body = { token: holder.token, stopMs: STOP_MS.wholeLease, owner, request: requestId() };
-      stops.push({ holder, body, answer: await ask("POST", "unlock", { body }) });
+      const body = { token: holder.token, stopMs: STOP_MS.wholeLease, ...fields, request: requestId() };
+      const send = () => ask("POST", "unlock", { body });
+      stops.push({ holder, send, answer: await send() });
     }
     for (const stop of stops) {
       if (stop.answer.outcome === "STOPPING" && !closed.aborted) {
         waiting(await waitText(stop.holder));
-        stop.answer = await outcomeOf(stop.body, closed);
+        stop.answer = await outcomeOf(stop.send, closed);
       }
-      if (stop.answer.released && !stop.answer.confirmed) unconfirmed += 1;
+      if (stop.holder.inUse && stop.answer.released && !stop.answer.confirmed) unconfirmed += 1;
     }
   }
   return unconfirmed;
 }
 
-async function workingHolders(sessionId) {
+async function holdersOf(sessionId) {
   const holders = new Map();
   let after = "";
   do {
     const { rows, next } = await ask("GET", "search", { query: { sessionId, after, limit: 1000 } });
-    for (const { holder } of rows.filter((row) => row.holder?.inUse && row.holder.sessionId === sessionId)) {
+    for (const { holder } of rows.filter((row) => row.holder?.sessionId === sessionId)) {
       holders.set(holder.token, holder);
     }
     after = next;
@@ -74,20 +79,20 @@ const current = async ({ token }) => (await ask("GET", "locks", { query: { token
 /** Says what ends the wait for a holder that has just been told to stop. */
 async function waitText(holder) {
   const told = [who(holder), " has been told to stop using ", nameOf(holder), ". Waiting for it to confirm that"];
-  if (!Number(holder.ttlMs)) return [told, ". It has no lease, so there is no time limit."];
   const now = await current(holder); // It may have renewed since the page was drawn.
+  if ((now ?? holder).ttlMs === "0") return [told, ". It has no lease, so there is no time limit."];
   if (!now) return [told, ", or else for its lease to end."];
   const end = Date.now() + Math.max(now.leaseRemainingMs, STOP_WAIT_MIN_MS);
   return [told, `, or else for its lease to end: until ${wallMoment(end)}.`];
 }
 
 /** Repeats a request until its holder has stopped, its time is over or `closed` aborts, and returns the last answer. */
-async function outcomeOf(body, closed) {
+async function outcomeOf(send, closed) {
   for (let pauseMs = 0; ; pauseMs = Math.min(2 * pauseMs || POLL_MIN_MS, POLL_MAX_MS)) {
     await new Promise((resolve) => setTimeout(resolve, pauseMs));
     if (closed?.aborted) return { outcome: "STOPPING" };
     try {
-      const answer = await ask("POST", "unlock", { body });
+      const answer = await send();
       if (answer.outcome !== "STOPPING") return answer;
     } catch (error) {
       if (!(error instanceof Problem && TRANSIENT.includes(error.status))) throw error;
@@ -95,11 +100,11 @@ async function outcomeOf(body, closed) {
   }
 }
 
-/** Waits for the end of a hold whose holder was told to stop, and reports it. */
-async function follow(holder, verb, body) {
+/** Waits for the end of a hold whose holder was told to stop, by repeating `send`, and passes the answer to `ended`. */
+export async function followStop(holder, send, ended) {
   tell(await waitText(holder), "waiting");
   try {
-    await report(holder, verb, await outcomeOf(body));
+    await ended(await outcomeOf(send));
   } catch (error) {
     if (!(error instanceof Problem)) throw error;
     tell([who(holder), ` was told to stop, but it is unknown whether it has. ${error.message}`], "failed");
@@ -115,12 +120,16 @@ async function report(holder, verb, answer) {
     tell([nameOf(holder), ` ${why}. Nothing was changed.`], "failed");
   } else if (answer.count) {
     tell([nameOf(holder), " was released once, but is still held, because it was acquired several times."], "failed");
-  } else if (answer.confirmed) {
-    tell([ended, who(holder), " confirmed that it has stopped."]);
-  } else if (answer.toldToStop || canStop(holder)) {
-    const lease = answer.toldToStop && !Number(answer.mayRunMs) ? ", although its lease has ended" : "";
-    tell([ended, who(holder), ` did not confirm that it has stopped. It may still be working${lease}.`], "failed");
   } else {
-    tell(ended);
+    const [stop, kind] = stopOutcome(holder, answer, canStop(holder));
+    tell([ended, stop], kind);
   }
+}
+
+/** Returns a sentence that says whether the holder of an ended hold has stopped, and the kind of notice for it. */
+export function stopOutcome(holder, answer, wasWorking) {
+  if (answer.confirmed) return [[who(holder), " confirmed that it has stopped."], "done"];
+  if (!answer.toldToStop && !wasWorking) return ["", "done"];
+  const lease = answer.toldToStop && !Number(answer.mayRunMs) ? ", although its lease has ended" : "";
+  return [[who(holder), ` did not confirm that it has stopped. It may still be working${lease}.`], "failed"];
 }

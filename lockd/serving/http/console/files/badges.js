@@ -6,7 +6,7 @@ import { count } from "./times.js";
 const TONES = {
   good: ["succeeded", "done", "up"],
   active: ["running", "frozen"],
-  waits: ["waiting", "retrying", "asked", "asked to release", "nearly used up", "behind", "warn"],
+  waits: ["waiting", "retrying", "paused", "stopping", "asked", "asked to release", "nearly used up", "behind", "warn"],
   bad: ["failed", "overdue", "told to stop", "used up", "blocked", "unreachable", "ignored", "error"],
 };
 

@@ -32,13 +32,14 @@ export function health(node, consoleUrl = "") {
     check("Quotas", quotaState(node.quotas), "quotas"),
     check("Certificates", certificateState(nodes)),
     jobStates.length > 0 && check("Jobs", [jobTrouble, "bad"], "jobs"),
+    jobs?.paused > 0 && !jobStates.length && check("Jobs", [`${count(jobs.paused)} paused`, "off"], "jobs"),
     check("Doctor", doctor),
   ];
   const listsThemItself = location.pathname.endsWith("/cluster");
   return [h("ul", { class: "checks" }, checks), findings.length > 0 && !listsThemItself && problems(findings, consoleUrl)];
 }
 
-/** The levels of an item, with their names for screen readers. "off" means that a protection is not configured. */
+/** The levels of an item, with their names for screen readers. "off" means that something is not configured, or paused. */
 const LEVELS = { well: "Fine:", off: "Note:", unwell: "Problem:", bad: "Problem:" };
 
 /** Returns one item of the health bar. */

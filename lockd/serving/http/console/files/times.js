@@ -56,6 +56,14 @@ export const timeOfDay = (unixMs, withSeconds = false) => (withSeconds ? SECOND 
 /** Formats a Unix time briefly, such as "Dec 26, 03:00". */
 export const briefMoment = (unixMs, withSeconds) => `${day(unixMs)}, ${timeOfDay(unixMs, withSeconds)}`;
 
+const ZONE = new Intl.DateTimeFormat(undefined, { timeZoneName: "short" });
+
+/** Formats a Unix time briefly, with the browser's time zone, such as "Dec 26, 03:00 GMT+9". */
+export function zonedMoment(unixMs) {
+  const zone = ZONE.formatToParts(Number(unixMs)).find((part) => part.type === "timeZoneName");
+  return `${briefMoment(unixMs)}\u00a0${zone.value}`;
+}
+
 /** Formats a period, and names the day only once if it begins and ends on the same one. */
 export function fromUntil(from, until, withSeconds = until - from < 600_000) {
   const end = day(from) === day(until) ? timeOfDay(until, withSeconds) : briefMoment(until, withSeconds);

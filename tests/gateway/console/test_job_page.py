@@ -1,0 +1,111 @@
+"""Tests what the page of a scheduled job says, and how an operator cancels, pauses, resumes and removes it there."""
+
+import base64
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, fill, lose_response, press, row
+
+pytestmark = pytest.mark.usefixtures("client")
+
+DAY_MS = 86_400_000
+JOB = "ops/report"
+WORKER = base64.b64encode(b"j" * 16).decode()
+
+
+@pytest.fixture(autouse=True)
+def no_job_left(node: Nodes, client: Any) -> Iterator[None]:
+    yield
+    for holder in client.holders(JOB):
+        node.post("unlock", token=holder.token, force=True)
+    node.post("periodic-jobs/resume", name=JOB)
+    client.forget_job(JOB)
+    for record in client.runs(JOB):
+        client.forget_run(JOB, record.key)
+
+
+def start(node: Nodes, key: str, **fields: Any) -> Any:
+    return node.post(
+        "lock", **{"name": JOB, "mode": "ONCE", "key": key, "owner": "cron@web1", "ttlMs": DAY_MS} | fields
+    )
+
+
+def as_worker(sequence: int) -> dict[str, object]:
+    return {"client": WORKER, "sequence": sequence, "notAfterMs": 2**52}
+
+
+def test_operator_finds_a_hung_job_from_the_first_page_and_cancels_pauses_and_resumes_it(page: Page, node: Nodes):
+    due_at_once = {"schedule": "* * * * *", "dueInMs": 1, "allowanceMs": 1}
+    token = start(node, "04:00", inUse=True, request=as_worker(1), **due_at_once)["token"]
+    page.set_viewport_size(PHONE)
+    page.goto("/ui/")
+    attention = page.locator("#attention-jobs li").filter(has_text=JOB)
+    expect(attention).to_contain_text(re.compile("running for .*overdue"))
+    attention.get_by_role("link").click()
+    card, notice = page.get_by_role("region", name="Scheduled job"), page.locator("#notices")
+    expect(card).to_contain_text("Run 04:00 has been running on cron@web1")
+
+    card.get_by_role("button", name="Cancel the run…").click()
+    fill(page, {"Reason": ODD_NAMES[0], "Your name": "ann"})
+    press(page, "Stop the run")
+    expect(card).to_contain_text(f"is stopping on cron@web1. It was cancelled by ann: {ODD_NAMES[0]}")
+    node.post("unlock", token=token, request=as_worker(2))
+    expect(notice).to_contain_text("Run 04:00 was cancelled. cron@web1 confirmed that it has stopped.")
+    expect(page.locator("#failure")).to_contain_text("The last run was cancelled by ann")
+    assert start(node, "04:00", **due_at_once)["outcome"] == "ATTEMPTS_EXHAUSTED"
+
+    press(page, "Pause…")
+    fill(page, {"Pause for": "2", "Reason": "disk swap"})
+    lose_response(page, "**/v1/periodic-jobs/pause")
+    press(page, "Pause")
+    expect(page.get_by_role("dialog")).to_contain_text("It is not known whether")
+    assert start(node, "04:01", **due_at_once)["outcome"] == "ATTEMPTS_EXHAUSTED"
+    press(page, "Pause")
+    expect(card).to_contain_text(re.compile(r"This job is paused until .*by ann: disk swap"))
+    expect(page.locator("#runs tr").first).to_contain_text("04:01skippedpaused by ann: disk swap")
+    check(page)
+    page.goto("/ui/jobs")
+    expect(row(page, JOB)).to_contain_text(re.compile("pauseduntil .*by ann: disk swap"))
+
+    page.get_by_role("link", name=JOB).click()
+    press(page, "Resume…")
+    press(page, "Resume")
+    expect(notice).to_contain_text(f"{JOB} was resumed.")
+    assert start(node, "04:02", **due_at_once)["outcome"] == "GRANTED"
+    expect(page.locator("#history tr")).to_contain_text(
+        ["resumed the job", re.compile(r"paused the job for 2\sh: disk swap"), "cancelled run 04:00"]
+    )
+
+
+def test_page_of_an_overdue_job_says_so_and_removes_a_retired_one(page: Page, node: Nodes):
+    node.post("unlock", token=start(node, "1", periodMs=1000, allowanceMs=1)["token"], succeeded=True)
+    page.goto(f"/ui/lock?name={JOB}")
+    card = page.get_by_role("region", name="Scheduled job")
+    expect(card).to_contain_text("This job has been overdue since")
+    expect(card).to_contain_text("No host has started it since its last success.")
+    press(page, "Remove the job…")
+    press(page, "Remove")
+    expect(page.locator("#notices")).to_contain_text("was removed from the scheduled jobs")
+    expect(card).to_be_hidden()
+
+
+def test_failure_says_whether_attempts_are_left(page: Page, node: Nodes):
+    for outlook in ("The run has 1 attempt left.", "Its attempts are used up, so this run is not attempted again"):
+        node.post("unlock", token=start(node, "v1", maxAttempts=2)["token"])
+        page.goto(f"/ui/lock?name={JOB}")
+        expect(page.locator("#failure")).to_contain_text(outlook)
+    expect(page.get_by_role("button", name="Cancel the run…")).to_have_count(0)
+
+
+def test_cancelling_a_run_that_has_just_succeeded_changes_nothing(page: Page, node: Nodes):
+    token = start(node, "v1")["token"]
+    page.goto(f"/ui/lock?name={JOB}")
+    page.locator("#todo").get_by_role("button", name="Cancel the run…").click()
+    node.post("unlock", token=token, succeeded=True)
+    fill(page, {"Reason": "it hangs", "Your name": "ann"})
+    press(page, "Stop the run")
+    expect(page.locator("#notices")).to_contain_text("Run v1 has succeeded, so it was not cancelled.")
