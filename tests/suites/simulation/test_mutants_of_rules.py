@@ -27,7 +27,7 @@ FIRST_SEEDS = {
     "failure-postpones-report": 1,
     "cancelled-run-retried": 1,
     "requests-ignore-pause": 1,
-    "waiters-ignore-pause": 1,
+    "waiters-ignore-pause": 2,
     "stop-ends-early": 1,
     "stopping-hold-renewed": 1,
     "any-release-confirms": 1,
