@@ -15,14 +15,16 @@ def test_one_cancel_ends_a_hung_job_on_all_hosts_and_a_pause_skips_only_its_own_
     hosts.wait_for(f"a: started {KEY}")
     lockd_server.until_waiting("a", 2)
     assert lockd_client.cancel_run("a", reason="it hangs", owner="ann").confirmed
-    assert all(line.endswith("by ann: it hangs") for line in hosts.wait_for(f"a: skipped {KEY}: cancelled at ", 2))
+    assert all(
+        line.endswith("by ann: it hangs") for line in hosts.wait_for(f"a: skipped {KEY}: cancelled at ", count=2)
+    )
     assert hosts.started[0].stop() == 0
     hosts.start().wait_for(f"a: skipped {KEY}: cancelled at ")
 
     hosts.go()
     assert lockd_client.pause_job("a", 3_600, reason="repairs")
     hosts.reach("2024-01-02T04:00")
-    hosts.wait_for("a: skipped 2024-01-02T04:00: paused until ", 3)
+    hosts.wait_for("a: skipped 2024-01-02T04:00: paused until ", count=3)
     assert lockd_client.resume_job("a")
     hosts.start().wait_for("a: skipped 2024-01-02T04:00: paused until ")
     hosts.reach("2024-01-03T04:00")
