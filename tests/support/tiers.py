@@ -32,7 +32,7 @@ FIXTURE_MARKERS = {
 
 REPETITION = pytest.mark.long("repeats a scenario that the gate runs")
 
-BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep")
+BASIC_PROGRAMS = ("python", "lockd", "buf", "sh", "bash", "env", "grep", "cat")
 """The prefixes of the programs that a quick test may start. They come with Python's packages or with any Unix."""
 
 MARKED_AS_A_WHOLE = re.compile(r"^pytestmark = (\[\s+)?.*pytest\.mark\.(slow|external|long|needs)\b", re.MULTILINE)

@@ -43,12 +43,17 @@ def fingerprint_of(
     threads: int = DEFAULT_THREADS,
     on_progress: OnProgress = ignore_progress,
     activity: Activity = Activity.SOURCE_CHECKSUMS,
+    *,
+    by_rows: bool = False,
 ) -> Fingerprint:
-    """Reads all definitions and rows of a database, and returns its fingerprint. `activity` labels the progress."""
+    """Reads a whole database, and returns its fingerprint. `activity` labels the progress.
+
+    With `by_rows`, that of a SQLite file lists its tables too, instead of its pages.
+    """
     heartbeat = Heartbeat(check, on_progress)
     heartbeat.begin(Progress(activity))
     if database.engine == "sqlite":
-        return sqlite_copy.fingerprint(database, heartbeat, activity)
+        return sqlite_copy.fingerprint(database, heartbeat, activity, by_rows=by_rows)
     return schema.fingerprint(database, threads, heartbeat, activity)
 
 

@@ -13,6 +13,7 @@ from lockd.workflows.databases import Address, metadata
 from lockd.workflows.databases.fingerprint import Fingerprint, digest
 from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.identity import identity_of
+from lockd.workflows.databases.sqlite.copy import has_other_page_size
 from lockd.workflows.handover.memory import Copy, HandoverMemory
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
@@ -66,7 +67,10 @@ def subject_of(database: Address) -> str:
 
 def leave_mark(run: Run, copy: Copy, source: Address, target: Address) -> None:
     """Tells older handovers that this one has replaced a database. The caller must hold the database's lock."""
-    copied = Copied.between(source, target)._replace(identity=_hash(identity_of(target)), rows=_checked_rows(run))
+    rows, state = _checked_rows(run), HandoverMemory(run).checked
+    if state and rows != _UNKNOWN and target.engine == "sqlite" and has_other_page_size(target, fingerprint_in(state)):
+        rows = _rows(databases.fingerprint_of(target, run.check))  # The swap has converted the copy.
+    copied = Copied.between(source, target)._replace(identity=_hash(identity_of(target)), rows=rows)
     run.set_mark(copy.name, copied.as_mark(target))
 
 
@@ -116,7 +120,9 @@ def _is_alias(settings: Settings, run: Run, target: Address, theirs: Copied) -> 
         return False
     if not databases.exists(target):
         return False
-    return theirs.rows == _rows(take_fingerprint(settings, run, target, Activity.TARGET_CHECKSUMS))
+    kinds = (False, True) if target.engine == "sqlite" else (True,)  # A mark does not say which kind it has.
+    found = (take_fingerprint(settings, run, target, Activity.TARGET_CHECKSUMS, by_rows=each) for each in kinds)
+    return theirs.rows in map(_rows, found)
 
 
 def _checked_rows(run: Run) -> str:

@@ -17,12 +17,15 @@ State = list[str | None]
 _FORMAT = "fingerprint 1"
 
 
-def take_fingerprint(settings: Settings, run: Run, database: Address, activity: Activity) -> Fingerprint:
+def take_fingerprint(
+    settings: Settings, run: Run, database: Address, activity: Activity, *, by_rows: bool = False
+) -> Fingerprint:
     """Reads a whole database, at most `copy_threads` tables at a time, and shows the progress in the job's message.
 
     Raises TryAgain, Failed or Stopped.
     """
-    return fingerprint_of(database, run.check, settings.copy_options.threads, ProgressMessage(run), activity)
+    threads = settings.copy_options.threads
+    return fingerprint_of(database, run.check, threads, ProgressMessage(run), activity, by_rows=by_rows)
 
 
 def state_of(found: Fingerprint) -> State:

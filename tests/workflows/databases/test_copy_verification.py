@@ -222,8 +222,10 @@ def test_changed_value_in_a_sqlite_copy_fails_verification(tmp_path_factory, val
     copy(source, target, TOKEN)
     replace(target, TOKEN)
     write(folder / "t.db", f"UPDATE t SET a = {wrong} WHERE rowid = 1")
-    with pytest.raises(CopyDiffers, match="table t has different values"):
+    with pytest.raises(CopyDiffers, match="it has different pages"):
         sqlite_copy.verify(source, target, fingerprint_of(source), Heartbeat())
+    with pytest.raises(CopyDiffers, match="table t has different values"):
+        sqlite_copy.verify(source, target, fingerprint_of(source, by_rows=True), Heartbeat())
 
 
 def test_sqlite_copy_fails_if_the_source_changed_after_it_was_fingerprinted(tmp_path: Path) -> None:

@@ -108,6 +108,9 @@ def test_swap_that_was_stopped_beside_a_reader_is_rolled_back_in_the_file_too(tm
         restore(target, TOKEN, after(20, stop))
     else:
         reader.close()
+        with closing(sqlite3.connect(target.path)) as other:
+            other.execute("PRAGMA wal_checkpoint")
+        assert published(target) == "new"
         restore(target, TOKEN, after(20, begin_query(target).rollback))
     assert begin_query(target).execute("SELECT a FROM t").fetchall() == [("former",)]
     assert published(target) == "former"

@@ -81,8 +81,9 @@ def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site)
 def test_source_database_fingerprint_round_trips_through_the_format_that_a_handover_stores(site):
     source = site.source(3)
     samples.execute(Path(source.path), 'CREATE TABLE "a b " (c)')
-    fingerprint = databases.fingerprint_of(source)
-    assert fingerprint_in(state_of(fingerprint)) == fingerprint
+    for by_rows in (False, True):
+        fingerprint = databases.fingerprint_of(source, by_rows=by_rows)
+        assert fingerprint_in(state_of(fingerprint)) == fingerprint
 
 
 def test_copy_settings_are_parsed_and_validated(tmp_path):

@@ -3,14 +3,18 @@
 import os
 import random
 import re
+import shutil
+import sqlite3
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from lockd.workflows.databases import Address
+from lockd.workflows.databases.sqlite import pages
 from lockd.workflows.handover import order, record_order
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.steps import metadata
@@ -145,6 +149,24 @@ def test_late_handover_is_stopped_although_it_reaches_its_target_through_a_tunne
         work(service, "second")
         assert_overtaken(work(service, "first"))
     assert len(rows(target, "SELECT * FROM gene")) == 5
+
+
+@pytest.mark.parametrize("newer", ["has the same page size", "is converted", "has a mark by rows"])
+def test_late_handover_is_stopped_although_its_target_is_under_another_mount_point(service, monkeypatch, newer):
+    monkeypatch.setattr(order, "identity_of", lambda database: database.name)
+    service.settings = replace(service.settings, dispatch={})
+    mounted = samples.sqlite(service.folder / "web" / f"{samples.CORE}.db", genes=1)
+    if newer == "is converted":
+        with closing(sqlite3.connect(mounted.path)) as connection:
+            connection.executescript("PRAGMA page_size = 1024; VACUUM; PRAGMA journal_mode = WAL")
+    service.submit(service.source(3), "first")
+    service.submit(service.source(5), "second", mounted)
+    with monkeypatch.context() as patch:
+        if newer == "has a mark by rows":  # Releases up to 0.19 left only those.
+            patch.setattr(pages, "are_in_file", lambda _database: False)
+        assert work(service, "second").state is State.SUCCEEDED
+    shutil.copy(mounted.path, service.target.path)
+    assert_overtaken(work(service, "first"))
 
 
 def test_newer_handover_to_a_clone_does_not_stop_an_older_one(service, monkeypatch):

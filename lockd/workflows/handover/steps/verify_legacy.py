@@ -33,7 +33,7 @@ def verify_earlier_copies(settings: Settings, run: Run, *, has_dispatched: bool)
         if copy.is_verified:
             continue
         try:
-            check_content(settings, run, plan)
+            check_content(settings, run, plan, by_rows=True)
             lock_databases(run, shared=[target])
             _compare_rows(settings, run, target)
         except Failed as error:
@@ -54,6 +54,6 @@ def _compare_rows(settings: Settings, run: Run, target: Address) -> None:
     checked = HandoverMemory(run).checked
     assert checked is not None
     expected = fingerprint_in(checked).tables
-    found = take_fingerprint(settings, run, target, Activity.VERIFICATION).tables
+    found = take_fingerprint(settings, run, target, Activity.VERIFICATION, by_rows=True).tables
     if different := [name for name in sorted({*expected, *found}) if expected.get(name) != found.get(name)]:
         raise Failed(f"these tables differ from the source as it is now: {listed(different)}")
