@@ -17,6 +17,7 @@ import threading
 from _signal import getsignal  # type: ignore[import-not-found]  # it has no stub
 from _signal import signal as set_handler
 from collections.abc import Callable
+from operator import methodcaller
 from types import FrameType
 from typing import Any
 
@@ -153,9 +154,8 @@ def _replace(number: int, handler: Handler, disposition: object) -> None:
         dispositions.restore(number, disposition)
 
 
-def is_held_by_caller(mutex: threading.RLock) -> bool:
-    """Returns whether the calling thread holds the mutex."""
-    return bool(mutex._is_owned())  # type: ignore[attr-defined]  # threading.Condition uses it too
+is_held_by_caller: Callable[[threading.RLock], bool] = methodcaller("_is_owned")  # threading.Condition uses it too
+"""Returns whether the calling thread holds a mutex."""
 
 
 def check_not_reentered(mutex: threading.RLock) -> None:
