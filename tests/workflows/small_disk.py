@@ -40,8 +40,11 @@ class Server:
 
 
 @contextlib.contextmanager
-def running(kind: str) -> Iterator[Server]:
-    """Yields a new server of the kind `mariadb`, `mysql57` or `mysql8`, on which root has no password."""
+def running(kind: str, tmpdir_bytes: int = 0) -> Iterator[Server]:
+    """Yields a new server of the kind `mariadb`, `mysql57` or `mysql8`, on which root has no password.
+
+    With `tmpdir_bytes`, its temporary files are on another file system of that size.
+    """
     port = free_port()
 
     def answers() -> bool:
@@ -50,7 +53,8 @@ def running(kind: str) -> Iterator[Server]:
         return False
 
     with tempfile.TemporaryDirectory(prefix="small-disk-") as folder:
-        common = ["--no-defaults", f"--tmpdir={folder}", "--user=root", "--innodb-flush-log-at-trx-commit=0"]
+        Path(folder, "tmp").mkdir()
+        common = ["--no-defaults", f"--tmpdir={folder}/tmp", "--user=root", "--innodb-flush-log-at-trx-commit=0"]
         if kind == "mariadb":
             program = shutil.which("mariadbd", path="/usr/sbin:/usr/bin") or "mariadbd"
             common += ["--innodb-log-file-size=16M", "--debug-no-sync"]
@@ -65,8 +69,9 @@ def running(kind: str) -> Iterator[Server]:
         Path(folder, "data").mkdir()
         command = [program, *common, f"--datadir={folder}/data", f"--socket={folder}/s"]
         command += ["--bind-address=127.0.0.1", f"--port={port}"]
-        with serving(
-            ["unshare", "-rm", "sh", "-c", _MOUNT_AND_START, "sh", *command], Path(folder), answers
-        ) as process:
+        script = _MOUNT_AND_START
+        if tmpdir_bytes:
+            script = f"mount -t tmpfs -o size={tmpdir_bytes} small tmp && {script}"
+        with serving(["unshare", "-rm", "sh", "-c", script, "sh", *command], Path(folder), answers) as process:
             address = Address.of_location(f"mysql://root@127.0.0.1:{port}/")
             yield Server(address, process, Path(f"/proc/{process.pid}/root{folder}/data"))

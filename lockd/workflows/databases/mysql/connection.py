@@ -104,6 +104,13 @@ def noting_refusal(server: Address, what: str, problems: list[str]) -> Iterator[
         problems.append(f"the target server refuses {what}: {message} (error {error.args[0]})")
 
 
+def prepare_for_definitions(execute: Execute, version: Version) -> None:
+    """Keeps MySQL 5 from giving defaults to TIMESTAMP columns. COPY_SETTINGS does that for the other servers."""
+    if not version.is_mariadb and version.series < (8, 0):
+        with suppress(pymysql.err.Error):  # Not every release lets every user set it.
+            execute("SET SESSION explicit_defaults_for_timestamp = 1")
+
+
 def kill_safely(execute: Execute, is_wanted: Callable[[Process], bool]) -> list[Process]:
     """Kills the wanted connections, and returns those that had to be spared because they are writing."""
     wanted = [process for process in processes(execute).values() if is_wanted(process)]

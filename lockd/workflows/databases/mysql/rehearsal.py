@@ -25,20 +25,14 @@ from lockd.workflows.databases.mysql.connection import (
     default_collations,
     first_column,
     noting_refusal,
+    prepare_for_definitions,
     version_of,
 )
 from lockd.workflows.databases.mysql.object_comparison import object_differences
 from lockd.workflows.databases.mysql.objects import StoredObject, drop_objects, read_objects, try_to_create
 from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.databases.mysql.schema import Schema
-from lockd.workflows.databases.mysql.tables import (
-    MERGE_ENGINE,
-    Table,
-    creating_statement,
-    read_tables,
-    table_differences,
-)
-from lockd.workflows.databases.mysql.tokens import table_tokens
+from lockd.workflows.databases.mysql.tables import Table, creating_statement, read_tables, table_differences
 
 LIFETIME_S = 6 * 3600
 """The server drops a temporary database after this long, even if it has not noticed that lockd's machine is gone."""
@@ -60,7 +54,7 @@ def rehearse(
         _temporary_database(execute, target, schema.collation) as scratch,
     ):
         problems += try_tables(scratch, schema, threads, heartbeat) or try_objects(scratch, schema, objects, heartbeat)
-        in_parallel(scratch, _drop_tables, _independent_groups(schema), threads, heartbeat)
+        in_parallel(scratch, _drop_tables, schema.independent_groups(schema.tables.values()), threads, heartbeat)
     return problems
 
 
@@ -72,9 +66,7 @@ def try_tables(scratch: Address, schema: Schema, threads: int, heartbeat: Heartb
     tried: list[Table] = []
 
     def create(execute: Execute, group: Sequence[Table]) -> None:
-        if not version.is_mariadb and version.series < (8, 0):
-            with suppress(pymysql.err.Error):  # Not every release lets every user set it.
-                execute("SET SESSION explicit_defaults_for_timestamp = 1")
+        prepare_for_definitions(execute, version)
         for table in group:
             with noting_refusal(scratch, f"table {table.name}", refusals[table.name]):
                 if table.is_versioned:  # Its history cannot be copied without this variable.
@@ -85,7 +77,9 @@ def try_tables(scratch: Address, schema: Schema, threads: int, heartbeat: Heartb
     def progress(_groups: int) -> Progress:
         return Progress(Activity.TABLES, len(tried), len(schema.tables))
 
-    in_parallel(scratch, create, _independent_groups(schema), threads, heartbeat, progress=progress)
+    in_parallel(
+        scratch, create, schema.independent_groups(schema.tables.values()), threads, heartbeat, progress=progress
+    )
     problems = [problem for found in refusals.values() for problem in found]
     created = {name: table for name, table in schema.tables.items() if not refusals[name]}
     changes = compare_tables(scratch, replace(schema, tables=created))
@@ -119,31 +113,13 @@ def try_objects(scratch: Address, schema: Schema, objects: Sequence[StoredObject
 
 def _representatives(schema: Schema, objects: Sequence[StoredObject]) -> dict[str, Table]:
     """Returns the tables without those that repeat another's definition, unless their names could matter."""
-    special = {token.name.lower() for item in objects for token in item.tokens} | _related(schema)
+    special = {token.name.lower() for item in objects for token in item.tokens} | schema.related()
     special |= {name.lower() for name in schema.tables if not _ORDINARY_NAME.fullmatch(name)}
     first: dict[str, str] = {}
     return {
         name: table
         for name, table in schema.tables.items()
         if name.lower() in special or first.setdefault(table.shape, name) == name
-    }
-
-
-def _independent_groups(schema: Schema) -> list[list[Table]]:
-    """Divides tables into groups that can be created or dropped at once. Related tables could deadlock."""
-    related = _related(schema)
-    together = [table for name, table in schema.tables.items() if name.lower() in related]
-    others = [[table] for name, table in schema.tables.items() if name.lower() not in related]
-    return [together, *others] if together else others
-
-
-def _related(schema: Schema) -> set[str]:
-    """Returns lower-case names that include those of all tables at either end of a foreign key or a MERGE."""
-    return {
-        token.name.lower()
-        for table in schema.tables.values()
-        if table.engine == MERGE_ENGINE or any(part.startswith("foreign key ") for part in table.parts)
-        for token in table_tokens(table.statement)
     }
 
 

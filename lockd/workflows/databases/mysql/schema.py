@@ -1,11 +1,12 @@
 """Reads everything that defines a MySQL or MariaDB database, and takes its fingerprint."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import astuple, dataclass
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.fingerprint import Content, Fingerprint, digest
-from lockd.workflows.databases.heartbeat import Activity, Heartbeat
+from lockd.workflows.databases.heartbeat import Activity, Heartbeat, Progress
+from lockd.workflows.databases.mysql import ranges
 from lockd.workflows.databases.mysql.connection import (
     Execute,
     Version,
@@ -15,9 +16,12 @@ from lockd.workflows.databases.mysql.connection import (
     version_of,
 )
 from lockd.workflows.databases.mysql.objects import StoredObject, read_objects
-from lockd.workflows.databases.mysql.parallel import counting, in_parallel
-from lockd.workflows.databases.mysql.rows import content_of
-from lockd.workflows.databases.mysql.tables import Table, read_tables
+from lockd.workflows.databases.mysql.parallel import in_parallel
+from lockd.workflows.databases.mysql.rows import all_rows, content_of
+from lockd.workflows.databases.mysql.tables import MERGE_ENGINE, Table, read_tables
+from lockd.workflows.databases.mysql.tokens import table_tokens
+
+type _Task = tuple[Table, Callable[[Execute, Table], list[Content]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +37,22 @@ class Schema:
     def digest(self) -> str:
         tables = {name: table.definition for name, table in self.tables.items()}
         return digest([self.collation, tables, [astuple(item) for item in self.objects]])
+
+    def related(self) -> set[str]:
+        """Returns lower-case names that include those of all tables at either end of a foreign key or a MERGE."""
+        return {
+            token.name.lower()
+            for table in self.tables.values()
+            if table.engine == MERGE_ENGINE or table.has_foreign_keys
+            for token in table_tokens(table.statement)
+        }
+
+    def independent_groups(self, tables: Collection[Table]) -> list[list[Table]]:
+        """Divides tables into groups that can be created, altered or dropped at once. Related ones could deadlock."""
+        related = self.related()
+        together = [table for table in tables if table.name.lower() in related]
+        others = [[table] for table in tables if table.name.lower() not in related]
+        return [together, *others] if together else others
 
 
 def read_schema(database: Address) -> Schema:
@@ -54,14 +74,54 @@ def fingerprint(database: Address, threads: int, heartbeat: Heartbeat, activity:
 def contents(
     database: Address, tables: Iterable[Table], threads: int, heartbeat: Heartbeat, activity: Activity
 ) -> dict[str, Content]:
-    """Returns the row count and checksum of each of these tables that has rows of its own."""
+    """Returns the row count and checksum of each of these tables that has rows of its own.
 
-    def read(execute: Execute, table: Table) -> tuple[str, Content]:
-        with labelling_errors(database, f"table {table.name}"):
-            return table.name, content_of(execute, table)
-
+    The checksum is a sum, so those of a large table's ranges add up to it. A gap between ranges could hide the same
+    rows in the source and its copy. The table is therefore also counted whole, and read whole if the counts differ.
+    """
     ordered = largest_first(tables)
-    return dict(in_parallel(database, read, ordered, threads, heartbeat, progress=counting(activity, ordered)))
+    divided = ranges.divide(ordered, threads)
+    counts: dict[str, int] = {}
+
+    def read_whole(execute: Execute, table: Table) -> list[Content]:
+        return [content_of(execute, table)]
+
+    def read_ranges(execute: Execute, table: Table) -> list[Content]:
+        parts = divided[table.name].take(lambda query: "".join(first_column(execute, query)))
+        return [content_of(execute, table, part=part) for part in parts]
+
+    def count(execute: Execute, table: Table) -> list[Content]:
+        counts[table.name] = int(execute(f"SELECT COUNT(*) FROM {all_rows(table)}")[0][0])  # noqa: S608 - a quoted name
+        return []
+
+    readers = {name: [count, *[read_ranges] * threads] for name in divided}
+    tasks = [(table, reader) for table in ordered for reader in readers.get(table.name, [read_whole])]
+    found = _sums(database, tasks, threads, heartbeat, activity)
+    doubtful = [table for table in ordered if table.name in divided and found[table.name].rows != counts[table.name]]
+    return found | _sums(database, [(table, read_whole) for table in doubtful], threads, heartbeat, activity)
+
+
+def _sums(
+    database: Address, tasks: Sequence[_Task], threads: int, heartbeat: Heartbeat, activity: Activity
+) -> dict[str, Content]:
+    """Runs the tasks, and adds up their results for each table."""
+    parts: dict[str, list[Content]] = {table.name: [] for table, _ in tasks}
+    unfinished = {number: table.name for number, (table, _) in enumerate(tasks)}
+
+    def run(execute: Execute, number: int) -> None:
+        table, read = tasks[number]
+        with labelling_errors(database, f"table {table.name}"):
+            parts[table.name].extend(read(execute, table))
+        del unfinished[number]
+
+    def progress(_tasks: int) -> Progress | None:
+        return Progress(activity, len(parts) - len(set(unfinished.copy().values())), len(parts)) if tasks else None
+
+    in_parallel(database, run, range(len(tasks)), threads, heartbeat, progress=progress)
+    return {
+        name: Content(sum(part.rows for part in own), f"{sum(int(part.checksum, 16) for part in own):x}")
+        for name, own in parts.items()
+    }
 
 
 def largest_first(tables: Iterable[Table]) -> list[Table]:

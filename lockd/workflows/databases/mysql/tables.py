@@ -27,6 +27,8 @@ from lockd.workflows.databases.mysql.tokens import (
 MERGE_ENGINE = "mrg_myisam"
 LOCAL_ENGINES = frozenset({"innodb", "myisam", "aria", "memory", "csv", "archive", "blackhole", "rocksdb", "tokudb"})
 """These engines keep a table's rows in the table itself. Others, such as FEDERATED, read and write them elsewhere."""
+NUMBERS = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "decimal"})
+TIMES = frozenset({"date", "time", "datetime", "timestamp"})
 
 _COUNTER = re.compile(r"(?m)^(\) ENGINE=\w+) AUTO_INCREMENT=(\d+)")
 _RESPELLED = re.compile(
@@ -61,6 +63,7 @@ class Table:
     collation: str
     size: int
     """The server's estimate of the data size in bytes."""
+    estimated_rows: int
     statement: str
     """The CREATE TABLE statement. It is part of the fingerprints that jobs store, so its form must not change."""
     explicit_statement: str
@@ -83,6 +86,10 @@ class Table:
     @property
     def is_partitioned(self) -> bool:
         return "the partitions" in self.parts
+
+    @property
+    def has_foreign_keys(self) -> bool:
+        return any(part.startswith("foreign key ") for part in self.parts)
 
     @property
     def definition(self) -> str:
@@ -117,12 +124,12 @@ def read_tables(execute: Execute, is_copy: bool = False) -> dict[str, Table]:
     indexes = _indexes(execute)
     is_spatial = any(_SPATIAL_TYPE.search(row[1]) for rows in columns.values() for row in rows)
     srids = _mariadb_srids(execute) if version.is_mariadb and is_spatial else {}
-    fields = "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_COMMENT, CREATE_OPTIONS"
+    fields = "TABLE_TYPE, ENGINE, TABLE_COLLATION, DATA_LENGTH, TABLE_ROWS, TABLE_COMMENT, CREATE_OPTIONS"
     rows = _by_table(execute, fields, "TABLES", "TABLE_NAME")
     is_partitioned = any("partitioned" in (row[-1] or "") for [row] in rows.values())
     partitioning = partitions.read_partitions(execute) if is_partitioned else {}
     tables = {}
-    for name, [(kind, engine, collation, size, comment, _)] in rows.items():
+    for name, [(kind, engine, collation, size, count, comment, _)] in rows.items():
         if kind not in ("VIEW", "TEMPORARY"):
             listing = _Listing(
                 name,
@@ -130,6 +137,7 @@ def read_tables(execute: Execute, is_copy: bool = False) -> dict[str, Table]:
                 (engine or "").lower(),
                 collation or "",
                 int(size or 0),
+                int(count or 0),
                 comment,
                 columns[name],
                 indexes[name],
@@ -180,6 +188,7 @@ class _Listing(NamedTuple):
     engine: str
     collation: str
     size: int
+    estimated_rows: int
     comment: str
     columns: Sequence[tuple[Any, ...]]
     indexes: Mapping[str, str]
@@ -188,7 +197,7 @@ class _Listing(NamedTuple):
 
 
 def _read_table(execute: Execute, listing: _Listing, version: Version, is_copy: bool) -> Table:
-    name, kind, engine, collation, size, *_ = listing
+    name, kind, engine, collation, size, rows, *_ = listing
     printed = execute(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
     words = table_tokens(printed)
     reader = literals.Reader(execute, name, version.is_mariadb, is_copy)
@@ -200,7 +209,8 @@ def _read_table(execute: Execute, listing: _Listing, version: Version, is_copy: 
     explicit = edited(printed, edits)
     portable = edited(printed, [*edits, *expressions.portable_text(execute, words, charset_of(collation))])
     columns, parts = _described(words if portable == printed else table_tokens(portable), listing)
-    return Table(name, kind, engine, portable_name(collation), size, statement, explicit, portable, columns, parts)
+    collation = portable_name(collation)
+    return Table(name, kind, engine, collation, size, rows, statement, explicit, portable, columns, parts)
 
 
 def _described(words: Sequence[Token], listing: _Listing) -> tuple[list[Column], dict[str, str]]:

@@ -1,0 +1,127 @@
+"""Drops the secondary indexes of large InnoDB tables while they are empty, and builds them after the rows are copied.
+
+Sorting an index once is much faster than inserting each row into it. Only a table's last indexes are built late,
+because a new index goes to the end. Each change is first tried on the empty table, so a table that the server would
+not restore exactly keeps its indexes. The verification compares the finished definitions all the same.
+"""
+
+from collections.abc import Sequence
+from itertools import takewhile
+
+import pymysql
+
+from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.connections import is_transient_code, quoted
+from lockd.workflows.databases.heartbeat import Activity, Heartbeat
+from lockd.workflows.databases.mysql.connection import Execute, labelling_errors, prepare_for_definitions, version_of
+from lockd.workflows.databases.mysql.indexes import Index, columns_in_need, indexes_of
+from lockd.workflows.databases.mysql.parallel import counting, in_parallel
+from lockd.workflows.databases.mysql.schema import Schema
+from lockd.workflows.databases.mysql.tables import Table, creating_statement
+
+ROWS_MIN = 100_000
+"""With fewer rows, the additional statements would take about as long as they save."""
+
+
+class LateIndexes:
+    """The indexes that the tables in `scratch` lack between drop() and build()."""
+
+    def __init__(self, scratch: Address, schema: Schema, heartbeat: Heartbeat) -> None:
+        self._scratch, self._schema, self._heartbeat = scratch, schema, heartbeat
+        self._dropped: dict[str, list[Index]] = {}
+
+    def drop(self, tables: Sequence[Table]) -> None:
+        """Drops those indexes of these empty tables that can be built later."""
+        tables = [table for table in tables if _is_plain(table)]
+        if not tables:
+            return
+        related = [table for table in self._schema.tables.values() if table.has_foreign_keys]
+        needed = {
+            (name.lower(), column.lower())
+            for table in (*tables, *related)
+            for name, column in columns_in_need(table.name, table.statement)
+        }
+
+        def drop(execute: Execute, table: Table) -> None:
+            with labelling_errors(self._scratch, f"table {table.name}"):
+                self._drop(execute, table, {column for name, column in needed if name == table.name.lower()})
+
+        in_parallel(self._scratch, drop, tables, 1, self._heartbeat)  # Changes of related tables could deadlock.
+
+    def build(self, threads: int) -> list[Table]:
+        """Builds the dropped indexes, and returns the tables for which the server could not, as for lack of room.
+
+        Those tables are empty again, and have all their indexes.
+        """
+
+        def build(execute: Execute, group: Sequence[Table]) -> None:
+            for table in group:
+                with labelling_errors(self._scratch, f"table {table.name}"):
+                    is_built[table.name] = _try_to_alter(execute, table, _additions(self._dropped[table.name]))
+
+        def recreate(execute: Execute, table: Table) -> None:
+            with labelling_errors(self._scratch, f"table {table.name}"):
+                self._recreate(execute, table)
+
+        is_built: dict[str, bool] = {}
+        tables = [self._schema.tables[name] for name in self._dropped]
+        progress = counting(Activity.INDEXES, tables)
+        groups = self._schema.independent_groups(tables)
+        in_parallel(self._scratch, build, groups, threads, self._heartbeat, progress=lambda _: progress(len(is_built)))
+        failed = [table for table in tables if not is_built[table.name]]
+        in_parallel(self._scratch, recreate, failed, 1, self._heartbeat)
+        return failed
+
+    def _drop(self, execute: Execute, table: Table, needed: set[str]) -> None:
+        original = _printed(execute, table)
+        late = _late(indexes_of(original), needed)
+        removals = [f"DROP KEY {quoted(index.name)}" for index in late]
+        if not late or not _try_to_alter(execute, table, removals):
+            return
+        if not _try_to_alter(execute, table, _additions(late)) or _printed(execute, table) != original:
+            self._recreate(execute, table)
+        elif _try_to_alter(execute, table, removals):
+            self._dropped[table.name] = late
+
+    def _recreate(self, execute: Execute, table: Table) -> None:
+        execute(f"DROP TABLE {quoted(table.name)}")
+        version = version_of(execute)
+        prepare_for_definitions(execute, version)
+        execute(creating_statement(execute, table, self._schema.version, version))
+
+
+def _is_plain(table: Table) -> bool:
+    """Returns whether a table is an InnoDB table without history or virtual columns, which restrict ALTER TABLE."""
+    is_stored = all(column.generated != "virtual" for column in table.columns)
+    return table.engine == "innodb" and is_stored and not table.is_versioned
+
+
+def _late(indexes: Sequence[Index], needed: set[str]) -> list[Index]:
+    """Returns the last indexes, as far as they are ordinary ones on columns, and do not begin with a needed column."""
+
+    def can_wait(index: Index) -> bool:
+        is_simple = index.is_ordinary and all(part.column for part in index.parts)
+        return is_simple and index.parts[0].column.lower() not in needed
+
+    # The first index contains the rows if it is unique, whether or not it is called the primary key.
+    secondary = indexes if indexes and indexes[0].clause.startswith("KEY") else indexes[1:]
+    return list(takewhile(can_wait, reversed(secondary)))[::-1]
+
+
+def _additions(indexes: Sequence[Index]) -> list[str]:
+    return [f"ADD {index.clause}" for index in indexes]
+
+
+def _try_to_alter(execute: Execute, table: Table, changes: Sequence[str]) -> bool:
+    """Changes a table without rewriting its rows, and returns False if the server cannot. Raises temporary errors."""
+    try:
+        execute(f"ALTER TABLE {quoted(table.name)} {', '.join(changes)}, ALGORITHM=INPLACE")
+    except pymysql.err.Error as error:
+        if is_transient_code(error.args[0]):
+            raise
+        return False
+    return True
+
+
+def _printed(execute: Execute, table: Table) -> str:
+    return str(execute(f"SHOW CREATE TABLE {quoted(table.name)}")[0][1])

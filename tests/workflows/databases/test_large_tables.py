@@ -1,0 +1,274 @@
+"""A large InnoDB table is read and copied in ranges, gets its indexes after its rows, and ends up like its source."""
+
+import re
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
+
+import pytest
+
+from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore
+from lockd.workflows.databases.connections import _MySQLConnection
+from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
+from lockd.workflows.databases.heartbeat import Activity, Progress
+from lockd.workflows.databases.mysql import late_indexes, ranges
+from lockd.workflows.databases.mysql import rows as mysql_rows
+from lockd.workflows.databases.mysql.connection import copy_session, first_column, open_session
+from lockd.workflows.databases.mysql.schema import read_schema
+from lockd.workflows.databases.preflight import CopyOptions
+from lockd.workflows.steps import Failed, Stopped
+from tests.support.eventually import eventually
+from tests.workflows import small_disk
+from tests.workflows.databases.rich import create, rows
+from tests.workflows.galera import two_members
+
+TOKEN = "token"
+ROWS = 400
+RANGE_ROWS = 70
+OTHERS = [pytest.param(kind, marks=pytest.mark.long("starts MySQL")) for kind in ("mysql57", "mysql8")]
+GENE = "(n INT PRIMARY KEY, a INT, b INT, KEY by_a (a), KEY by_b (b))", "n, n MOD 7, -n"
+KEYS = {  # Each has the definition of a table, and the values of its row number n.
+    "outlier": ("(k BIGINT UNSIGNED PRIMARY KEY)", "IF(n = 7, 18446744073709551615, 18446744073700000000 + n * n)"),
+    "decimal": ("(k DECIMAL(40, 30) PRIMARY KEY)", "n * 0.000000000000000000000000000001 - 5"),
+    "text": (
+        "(k VARCHAR(20) COLLATE utf8mb4_unicode_ci PRIMARY KEY)",
+        "CONCAT(ELT(n MOD 4 + 1, 'a''', 'A,', 'é\\\\', '😀'), n)",
+    ),
+    "padded": (
+        "(k CHAR(9) COLLATE latin1_german2_ci PRIMARY KEY)",
+        "CONCAT(n DIV 3, ELT(n MOD 3 + 1, '', '\\t', 'ß'))",
+    ),
+    "wide": ("(k VARCHAR(9) CHARACTER SET utf16 PRIMARY KEY)", "CONCAT('ж', n)"),
+    "bytes": ("(k VARBINARY(16) PRIMARY KEY)", "IF(n = 1, '', UNHEX(MD5(n)))"),
+    "composite": ("(a INT, b VARCHAR(9), c INT, PRIMARY KEY (a, b, c))", "n DIV 300, n MOD 2, -n"),
+    "descending": ("(a INT, b INT, PRIMARY KEY (a, b DESC))", "n DIV 300, n"),
+    "dates": ("(d DATE, n INT, PRIMARY KEY (d, n))", "ELT(n MOD 3 + 1, '0000-00-00', '2020-02-31', '2020-00-01'), n"),
+    "times": ("(t TIMESTAMP(6) NOT NULL, n INT, PRIMARY KEY (t, n))", "IF(n < 99, 0, FROM_UNIXTIME(n + 0.000001)), n"),
+    "partly usable": ("(a INT, e ENUM('z', 'a'), PRIMARY KEY (a, e))", "n DIV 2, n MOD 2 + 1"),
+    "partitions": ("(n INT PRIMARY KEY, a INT, KEY (a)) PARTITION BY HASH (n) PARTITIONS 3", "n, -n"),
+}
+UNDIVIDED = {
+    "no key": ("(n INT, KEY (n))", "n MOD 5"),
+    "prefix": ("(k TEXT, PRIMARY KEY (k(5)))", "CONCAT(n, '-----')"),
+    "enum": ("(e ENUM('z', 'a'), n INT, PRIMARY KEY (e, n))", "n MOD 2 + 1, n"),
+    "myisam": ("(n INT PRIMARY KEY) ENGINE=MyISAM", "n"),
+}
+INDEXES = {  # Each has the indexes and constraints of a table, and the names of those that are built late.
+    "ordinary": ("PRIMARY KEY (n), UNIQUE u (a, n), KEY z (t(3)) COMMENT 'it''s 5%', KEY `y``` (b DESC)", "u z y"),
+    "no primary key": ("KEY z (a), KEY y (b)", "z y"),
+    "clustered unique key": ("UNIQUE u (n), KEY z (a)", "z"),
+    "foreign key": ("PRIMARY KEY (n), KEY x (b), KEY y (a), KEY z (t), FOREIGN KEY (a) REFERENCES gene (n)", "z"),
+    "referenced key": ("PRIMARY KEY (a, n), UNIQUE y (n), KEY z (t), FOREIGN KEY (a) REFERENCES gene (n)", "z"),
+    "counter": ("c INT AUTO_INCREMENT, PRIMARY KEY (n), KEY y (c), KEY z (a)", "z"),
+    "virtual column": ("v INT AS (a + 1) VIRTUAL, PRIMARY KEY (n), KEY y (v), KEY z (a)", ""),
+    "full text": ("PRIMARY KEY (n), KEY y (a), FULLTEXT z (t)", ""),
+}
+
+
+@pytest.fixture(autouse=True)
+def _small_tables_count_as_large(monkeypatch):
+    monkeypatch.setattr(ranges, "RANGE_ROWS", RANGE_ROWS)
+    monkeypatch.setattr(late_indexes, "ROWS_MIN", ROWS)
+    monkeypatch.setattr(mysql_rows, "SMALL_ROWS", RANGE_ROWS)
+
+
+@pytest.fixture(params=["mariadb", *OTHERS])
+def server(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def source(mariadb, new_name):
+    return with_genes(mariadb.with_name(new_name()), *GENE)
+
+
+@pytest.fixture
+def target(mariadb, new_name):
+    return mariadb.with_name(new_name())
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """Returns a mock that is called with the text of each statement, before it is sent."""
+    spy, query = Mock(), _MySQLConnection.query
+
+    def spying(connection, sql, unbuffered=False):
+        spy(sql if isinstance(sql, str) else sql.decode(errors="replace"))
+        return query(connection, sql, unbuffered)
+
+    monkeypatch.setattr(_MySQLConnection, "query", spying)
+    return spy
+
+
+def with_genes(database: Address, definition: str, values: str, columns: str = "") -> Address:
+    numbers = " UNION ALL ".join(f"SELECT {n} AS n" for n in range(1, ROWS + 1))
+    with copy_session(create(database, "")) as execute:
+        execute(f"CREATE TABLE gene {definition}")
+        execute(f"INSERT INTO gene {columns} SELECT {values} FROM ({numbers}) AS numbers")
+        execute("ANALYZE TABLE gene")
+    return database
+
+
+def matching(sent: Mock, pattern: str) -> list[str]:
+    return [call.args[0] for call in sent.call_args_list if re.match(pattern, call.args[0])]
+
+
+def assert_is_copied(source: Address, target: Address) -> None:
+    copy(source, target, TOKEN)
+    replace(target, TOKEN)
+    for query in ("SHOW CREATE TABLE gene", "SELECT * FROM gene"):
+        assert sorted(rows(target, query), key=repr) == sorted(rows(source, query), key=repr)
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_table_with_any_key_is_copied_in_ranges_whose_checksums_add_up(server, new_name, sent, key):
+    source = with_genes(server.with_name(new_name()), *KEYS[key])
+    assert fingerprint_of(source, threads=3) == fingerprint_of(source, threads=1)
+    assert len(matching(sent, r"SELECT COUNT\(\*\), SUM.* WHERE")) == ROWS // RANGE_ROWS + 1
+    assert len(matching(sent, r"SELECT COUNT\(\*\), SUM.*`gene`$")) == 1, "only the single thread reads it whole"
+    assert_is_copied(source, server.with_name(new_name()))
+    assert len(matching(sent, "INSERT INTO `gene`")) == ROWS // RANGE_ROWS + 1
+
+
+@pytest.mark.parametrize("key", KEYS)
+def test_ranges_read_each_row_only_once_to_find_their_ends_and_once_more(server, new_name, key):
+    source = with_genes(server.with_name(new_name()), *KEYS[key])
+    [divided] = ranges.divide(list(read_schema(source).tables.values()), 2).values()
+    with copy_session(source) as execute:
+        for part in divided.take(lambda query: "".join(first_column(execute, query))):
+            execute(f"SELECT * FROM gene{part}")
+        reads = sum(int(count) for _, count in execute("SHOW SESSION STATUS LIKE 'Handler\\_read\\_%'"))
+    assert reads < 2.5 * ROWS
+
+
+@pytest.mark.parametrize("key", UNDIVIDED)
+def test_table_without_a_usable_key_is_copied_whole(mariadb, new_name, target, sent, key):
+    assert_is_copied(with_genes(mariadb.with_name(new_name()), *UNDIVIDED[key]), target)
+    assert len(matching(sent, "INSERT INTO `gene`")) == 1
+
+
+@pytest.mark.parametrize(
+    ("wrong", "message"),
+    [
+        (lambda part: part.replace("`n` > 70 ", "`n` > 71 "), "table gene has 399 rows instead of 400"),
+        (lambda part: part.replace("`n` > 70 ", "`n` > 69 "), "Duplicate entry '70'"),
+    ],
+    ids=["gap", "overlap"],
+)
+def test_copy_is_refused_if_every_pass_has_the_same_wrong_range(source, target, monkeypatch, wrong, message):
+    take = ranges.Ranges.take
+
+    def take_wrongly(self, ask) -> Iterator[str]:
+        return map(wrong, take(self, ask))
+
+    monkeypatch.setattr(ranges.Ranges, "take", take_wrongly)
+    with pytest.raises(Failed, match=message):
+        copy(source, target, TOKEN)
+
+
+@pytest.mark.parametrize("case", INDEXES)
+def test_last_indexes_are_built_after_the_rows_unless_the_table_needs_them(server, new_name, sent, case):
+    indexes, late = INDEXES[case]
+    definition = f"(n INT NOT NULL, a INT NOT NULL, b INT, t VARCHAR(9), {indexes})"
+    source = with_genes(server.with_name(new_name()), definition, "n, n, NULL, n", "(n, a, b, t)")
+    assert_is_copied(source, server.with_name(new_name()))
+    last = matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")[-1]
+    assert re.findall(r"ADD (?:UNIQUE )?KEY `(\w)", last) == late.split()
+
+
+def test_table_keeps_its_indexes_if_the_server_would_restore_them_differently(source, target, sent, monkeypatch):
+    additions = late_indexes._additions
+    monkeypatch.setattr(late_indexes, "_additions", lambda indexes: additions(indexes[::-1]))
+    assert_is_copied(source, target)
+    assert matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")[-1].startswith("INSERT")
+
+
+@pytest.mark.parametrize(
+    ("damage", "message"),
+    [
+        ("ALTER TABLE gene DROP KEY by_b", r"index by_b of table gene: \(none\)"),
+        ("UPDATE gene SET a = a ^ 1 WHERE n = 140", "table gene has different values in a$"),
+    ],
+)
+def test_copy_is_refused_if_it_is_damaged_during_the_index_build(source, target, monkeypatch, damage, message):
+    build = late_indexes.LateIndexes.build
+
+    def build_and_damage(self, threads):
+        emptied = build(self, threads)
+        with open_session(self._scratch) as execute:
+            execute(damage)
+        return emptied
+
+    monkeypatch.setattr(late_indexes.LateIndexes, "build", build_and_damage)
+    with pytest.raises(CopyDiffers, match=message):
+        copy(source, target, TOKEN)
+
+
+@pytest.mark.parametrize(
+    "change",
+    ["UPDATE gene SET a = 9 WHERE n = 400", "DELETE FROM gene WHERE n = 399", "REPLACE INTO gene VALUES (999, 1, 1)"],
+)
+@pytest.mark.parametrize("moment", ["CREATE DATABASE", "INSERT INTO `gene`"])
+def test_copy_is_refused_if_the_source_changes_ahead_of_the_ranges(source, target, sent, moment, change):
+    def change_source(statement):
+        if statement.startswith(moment):
+            with open_session(source) as execute:
+                execute(change)
+
+    sent.side_effect = change_source
+    with pytest.raises(SourceChanged, match="the rows of table gene"):
+        copy(source, target, TOKEN, options=CopyOptions(threads=2))
+
+
+def test_copy_is_refused_if_a_table_that_was_empty_has_got_rows(mariadb, new_name, target):
+    source = create(mariadb.with_name(new_name()), "CREATE TABLE gene (n INT);")
+    expected = fingerprint_of(source)
+    with open_session(source) as execute:
+        execute("INSERT INTO gene VALUES (1)")
+    with pytest.raises(SourceChanged, match="the rows of table gene"):
+        copy(source, target, TOKEN, expected=expected)
+
+
+def test_index_build_is_reported_and_ends_when_the_copy_is_stopped(source, target, monkeypatch):
+    build, shown = late_indexes.LateIndexes.build, []
+
+    def builds():
+        return [each for each in rows(source, "SHOW PROCESSLIST") if str(each[7]).startswith("ALTER TABLE")]
+
+    def check():
+        if shown[-1].activity is Activity.INDEXES and builds():
+            raise Stopped
+
+    with open_session(target.location) as reader, ThreadPoolExecutor() as pool:
+
+        def build_while_read(self, threads):
+            reader("BEGIN")
+            reader(f"SELECT * FROM {self._scratch.name}.gene")
+            return build(self, threads)
+
+        monkeypatch.setattr(late_indexes.LateIndexes, "build", build_while_read)
+        copying = pool.submit(copy, source, target, TOKEN, check=check, on_progress=shown.append, every=0)
+        assert isinstance(copying.exception(), Stopped)
+        eventually(lambda: not builds())
+    assert shown[-1] == Progress(Activity.INDEXES, 0, 1)
+    restore(target, TOKEN)
+    assert rows(source, f"SHOW DATABASES LIKE '{target.name}%%'") == []
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize("kind", ["mariadb", *OTHERS])
+def test_table_is_copied_again_with_its_indexes_if_the_server_has_no_room_to_sort_them(mariadb, new_name, sent, kind):
+    script = """CREATE TABLE gene (n INT AUTO_INCREMENT PRIMARY KEY, a CHAR(128), KEY (a)) AUTO_INCREMENT=99999;
+        INSERT INTO gene SELECT seq, SHA2(seq, 512) FROM seq_1_to_30000;"""
+    source = create(mariadb.with_name(new_name()), script)
+    with small_disk.running(kind, tmpdir_bytes=2 << 20) as server:  # The binary log needs some of it.
+        copy(source, server.address.with_name(source.name), TOKEN, options=CopyOptions(threads=1))
+    assert len(matching(sent, "CREATE TABLE `gene`")) == 2
+
+
+@pytest.mark.slow
+def test_galera_cluster_gets_one_writer_for_a_table_and_no_index_build(source, sent):
+    with two_members() as (member, _):
+        assert_is_copied(source, member.with_name(source.name))
+    assert len(matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")) == 1
