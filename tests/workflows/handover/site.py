@@ -35,8 +35,8 @@ class Site:
     def target(self, name: str = CORE, place: str = "staging") -> Address:
         return Address.of(f"sqlite:///{self.folder}/{place}/{name}.db")
 
-    def run(self, source: Address, job_id: str = "job-1") -> SmallRun:
-        given = {"src_uri": source.uri, "contact": "ada@example.org", "comment": "new genes"}
+    def run(self, source: Address, job_id: str = "job-1", **fields: str) -> SmallRun:
+        given = {"src_uri": source.uri, "contact": "ada@example.org", "comment": "new genes", **fields}
         return SmallRun(self.client, check(self.settings, given).spec, job_id)
 
     def work(self, run: SmallRun, on_step: Callable[[str], object] = lambda name: None) -> None:

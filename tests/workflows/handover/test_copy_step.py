@@ -6,6 +6,7 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
+from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.handover import Settings
 from lockd.workflows.handover.source_state import fingerprint_in, state_of
@@ -107,6 +108,23 @@ def test_sqlite_source_that_changes_between_the_datachecks_and_the_copy_is_check
         site.work(run, add_bad_gene)
     run.die()
     assert site.left() == set()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("genes", [0, 3])
+def test_mysql_source_that_changes_between_the_datachecks_and_the_copy_is_checked_again(site, mariadb, new_name, genes):
+    source, target = samples.make(mariadb.with_name(new_name()), genes), mariadb.with_name(new_name())
+    run = site.run(source, tgt_uri=target.uri)
+
+    def add_bad_gene(step: str) -> None:
+        if step == "copy":
+            with open_session(source) as execute:
+                execute("INSERT INTO gene VALUES (-5, 'late')")
+
+    with pytest.raises(Failed, match="datachecks found problems"):
+        site.work(run, add_bad_gene)
+    run.die()
+    assert not databases.exists(target)
 
 
 @pytest.mark.slow

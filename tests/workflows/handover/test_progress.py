@@ -58,7 +58,6 @@ def test_message_names_the_phase_of_each_long_statement(tmp_path, lockd_client, 
     expected = [
         (checksum, r"Checksumming the source: 1 of 4 tables"),
         (rb"gene_id > 99", r"Running datachecks: 1 of 2 checks"),
-        (checksum, r"Checksumming the source again: 1 of 4 tables"),
         (rb"(?<!SHOW )CREATE TABLE `gene`", r"Creating the schema: \d of 4 tables"),
         (rb"INSERT INTO `exon`", r"Copying rows: 0\.0%"),
         (rb"`exon` ENABLE KEYS", r"Building indexes: 0 of 2 tables"),
