@@ -27,8 +27,7 @@ BENCHMARKS = {
     "event-backlog": "The event service with 1,000 jobs in eHive and 10,000 queued. About 7 minutes.",
     "job-lists": "Lists of jobs in histories of 1,000 and 100,000. About 1 minute.",
     "service-start": "Restarts of the workflow services with 180,000 finished jobs. About 2 minutes.",
-    "database-copy": "A database copy beside `mysqldump | mysql`. About 3 minutes.",
-    "sqlite-handover": "A SQLite handover of 1 GB beside that of release 0.18. About 12 minutes.",
+    "handovers": "Whole handovers beside `mysqldump | mysql`, mydumper and `sqlite3`. About 25 minutes.",
 }
 """What each benchmark measures. Its module has the same name, with underscores."""
 

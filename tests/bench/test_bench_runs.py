@@ -100,11 +100,12 @@ def test_job_array_benchmark_prints_results_for_each_locking_pattern(tmp_path):
 
 
 @pytest.mark.long_bench
-@pytest.mark.parametrize("shape", [("--megabytes", "1"), ("--tables", "8", "--definitions", "2")])
-def test_database_copy_benchmark_prints_a_ratio_to_mysqldump(shape):
-    table = rows(printed("database_copy", *shape))
-    assert table["mysqldump into mysql"][1] == "1.00"
-    assert float(table["lockd, with verification"][1]) > 0
+@pytest.mark.linux
+@pytest.mark.parametrize(("shape", "other"), [("innodb", "mysqldump"), ("sqlite-replaced", "sqlite3")])
+def test_handover_benchmark_prints_a_ratio_to_the_commands(tmp_path, shape, other):
+    table = rows(printed("handovers", "--shape", shape, "--scale", "0.002", "--rounds", "1", "--folder", str(tmp_path)))
+    assert float(table[f"{shape}, {other}"][2]) > 0
+    assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.long("runs a benchmark")
@@ -224,11 +225,9 @@ def test_frozen_leader_benchmark_prints_its_table():
 
 @pytest.mark.long_bench
 @pytest.mark.linux
-def test_sqlite_handover_benchmark_prints_a_ratio_to_its_baseline(tmp_path):
-    few = ("--megabytes", "1", "--rounds", "1", "--baseline", "HEAD")
-    table = rows(printed("sqlite_handover", *few, "--folder", str(tmp_path)))
-    assert all(float(table[f"{journal}, this checkout"][0]) > 0 for journal in ("DELETE", "WAL"))
-    assert list(tmp_path.iterdir()) == []
+def test_handover_benchmark_prints_a_ratio_to_its_baseline():
+    few = ("--shape", "sqlite-wal", "--scale", "0.002", "--rounds", "1", "--baseline", "HEAD")
+    assert float(rows(printed("handovers", *few))["sqlite-wal, HEAD"][2]) > 0
 
 
 @pytest.mark.long_bench
