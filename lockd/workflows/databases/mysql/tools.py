@@ -3,10 +3,12 @@
 The user and password reach the client through a pipe, as an option file, so they appear in no process list and no file.
 """
 
+import fcntl
 import os
 import re
 import shutil
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -21,6 +23,8 @@ from lockd.workflows.steps import Failed, TryAgain
 
 CLIENTS = ("mariadb", "mysql")
 MESSAGE_MAX = 2000
+PIPE_BYTES = 1 << 20
+"""With this much room, a client prepares the next batch of rows while the target stores the previous one."""
 OPTION_LINE_MAX = 4000
 """The clients read option files in pieces of 4096 bytes, and take the rest of a longer line for another option."""
 
@@ -110,6 +114,9 @@ def _started(database: Address, script: bytes, arguments: Sequence[str] = ()) ->
             start_new_session=True,  # Ctrl-C goes to the service, which stops the client itself.
         ) as process:
             try:
+                if sys.platform == "linux" and process.stdout:
+                    with suppress(OSError):  # The system may allow only smaller pipes.
+                        fcntl.fcntl(process.stdout, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
                 yield Client(database, process, errors, script)
             finally:
                 process.kill()
