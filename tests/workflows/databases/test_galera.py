@@ -5,7 +5,8 @@ from dataclasses import replace
 import pytest
 
 from lockd.workflows import databases
-from lockd.workflows.databases.mysql import galera
+from lockd.workflows.databases.mysql import copy as mysql_copy
+from lockd.workflows.databases.mysql import galera, late_indexes, ranges
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.preflight import check_copy
 from tests.workflows.databases.making import make_empty
@@ -77,6 +78,22 @@ def test_refusal_names_every_table_of_a_large_schema(source, members):
 def test_innodb_tables_are_accepted(source, members):
     add_table(source, "gene", "InnoDB")
     assert not check_copy(source, replace(members[0], name=source.name)).problems
+
+
+def test_large_table_is_written_in_order_and_gets_no_index_build_that_all_members_would_wait_for(
+    source, members, monkeypatch
+):
+    monkeypatch.setattr(ranges, "RANGE_ROWS", 500)
+    monkeypatch.setattr(late_indexes, "ROWS_MIN", 500)
+    sql(source, "CREATE TABLE gene (id INT PRIMARY KEY, a INT, KEY (a)) SELECT seq AS id, seq AS a FROM seq_1_to_2000")
+    sql(source, "ANALYZE TABLE gene")
+    monkeypatch.setattr(mysql_copy, "room_for", lambda *_: 0)  # That check has INSERT statements of its own.
+    counters = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_alter_table', 'Com_insert')"
+    before = dict(sql(members[0], counters))
+    databases.copy(source, replace(members[0], name=source.name), "token")
+    added = {name: int(count) - int(before[name]) for name, count in sql(members[0], counters)}
+    assert added["Com_alter_table"] == 0
+    assert added["Com_insert"] == 1
 
 
 def test_myisam_tables_are_accepted_without_galera(source, new_name):

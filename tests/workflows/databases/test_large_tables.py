@@ -20,7 +20,6 @@ from lockd.workflows.steps import Failed, Stopped
 from tests.support.eventually import eventually
 from tests.workflows import small_disk
 from tests.workflows.databases.rich import create, rows
-from tests.workflows.galera import two_members
 
 TOKEN = "token"
 ROWS = 400
@@ -51,6 +50,7 @@ UNDIVIDED = {
     "no key": ("(n INT, KEY (n))", "n MOD 5"),
     "prefix": ("(k TEXT, PRIMARY KEY (k(5)))", "CONCAT(n, '-----')"),
     "enum": ("(e ENUM('z', 'a'), n INT, PRIMARY KEY (e, n))", "n MOD 2 + 1, n"),
+    "no padding": ("(k CHAR(9) COLLATE latin1_nopad_bin PRIMARY KEY)", "CONCAT(n DIV 2, IF(n MOD 2, '', '\\t'))"),
     "myisam": ("(n INT PRIMARY KEY) ENGINE=MyISAM", "n"),
 }
 INDEXES = {  # Each has the indexes and constraints of a table, and the names of those that are built late.
@@ -139,6 +139,13 @@ def test_ranges_read_each_row_only_once_to_find_their_ends_and_once_more(server,
             execute(f"SELECT * FROM gene{part}")
         reads = sum(int(count) for _, count in execute("SHOW SESSION STATUS LIKE 'Handler\\_read\\_%'"))
     assert reads < 2.5 * ROWS
+
+
+@pytest.mark.parametrize(("kind", "value"), [("UUID", "MD5(n)"), ("INET6", "UNHEX(MD5(n))"), ("INET4", "INET_NTOA(n)")])
+def test_table_with_a_key_type_of_mariadb_is_copied_in_ranges(mariadb, new_name, target, sent, kind, value):
+    value = value.replace("MD5(n)", "INSERT(INSERT(MD5(n), 13, 1, '4'), 17, 1, '8')")  # This is a valid UUID.
+    assert_is_copied(with_genes(mariadb.with_name(new_name()), f"(k {kind} PRIMARY KEY)", value), target)
+    assert len(matching(sent, "INSERT INTO `gene`")) == ROWS // RANGE_ROWS + 1
 
 
 @pytest.mark.parametrize("key", UNDIVIDED)
@@ -265,10 +272,3 @@ def test_table_is_copied_again_with_its_indexes_if_the_server_has_no_room_to_sor
     with small_disk.running(kind, tmpdir_bytes=2 << 20) as server:  # The binary log needs some of it.
         copy(source, server.address.with_name(source.name), TOKEN, options=CopyOptions(threads=1))
     assert len(matching(sent, "CREATE TABLE `gene`")) == 2
-
-
-@pytest.mark.slow
-def test_galera_cluster_gets_one_writer_for_a_table_and_no_index_build(source, sent):
-    with two_members() as (member, _):
-        assert_is_copied(source, member.with_name(source.name))
-    assert len(matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")) == 1

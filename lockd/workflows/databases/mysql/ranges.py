@@ -89,9 +89,15 @@ def _usable_key(table: Table) -> list[KeyPart]:
     """Returns the first parts of the primary key, as far as a comparison with a literal follows the index's order."""
     if table.engine != "innodb" or table.is_versioned:
         return []
-    usable = {column.name for column in table.columns if column.type in NUMBERS | _STRINGS | _QUOTED}
+    usable = {column.name for column in table.columns if _is_comparable(column)}
     parts = next((index.parts for index in indexes_of(table.statement) if index.name == "PRIMARY"), [])
     return list(takewhile(lambda part: part.column in usable and not part.is_prefix, parts))
+
+
+def _is_comparable(column: Column) -> bool:
+    if column.type == "char" and "_nopad_" in column.collation:  # MariaDB pads these in an index, but not in WHERE.
+        return False
+    return column.type in NUMBERS | _STRINGS | _QUOTED
 
 
 def _literal(column: Column) -> str:
