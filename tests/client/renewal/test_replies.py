@@ -227,6 +227,15 @@ def test_hold_that_the_renewer_found_taken_is_reported_at_the_sessions_next_turn
     assert not other.lost.is_set()
 
 
+def test_renewal_of_its_session_gives_a_taken_hold_no_more_time_to_stop(client, one_taken):
+    taken, other, lease = one_taken
+    notice = lockd_pb2.Notice(token=taken.token, session_id=lease.session_id, stop_ms=1000 * TTL)
+    with client._transport.locked_engine() as engine:
+        assert other._holding.is_owned  # This reads the reply before the notice.
+        engine.leases.handle_notices([notice], now())
+    assert taken.time_to_stop() == 0
+
+
 def test_taken_hold_stays_in_the_replies_after_the_nodes_have_forgotten_it(node, renew, one_taken):
     taken, other, lease = one_taken
     report_as_taken(node, 1001)
