@@ -305,7 +305,7 @@ def test_loss_says_that_the_nodes_did_not_answer_the_process(node, client, renew
 
 def test_renewal_is_not_retried_once_its_lock_is_released(node, client, renew):
     (_, released), (_, kept) = held(client), held(client, "b")
-    node.before.extend([node.hang, node.hang])
+    node.before.append(node.hang)  # The second renewal waits behind the first.
     first, second = renew(released, kept)
     eventually(lambda: not node.before)
     assert renew(kept) == [second]
