@@ -15,4 +15,5 @@ class LockdConfig(AppConfig):  # type: ignore[misc]  # Django has no types.
 
     def ready(self) -> None:
         read_settings()
-        checks.register(check_prefix, checks.Tags.commands)
+        # An ordinary check would import all commands, and could fail, before every other command.
+        checks.register(check_prefix, checks.Tags.commands, deploy=True)

@@ -1,5 +1,6 @@
-"""Provides the system check that finds a command which would refuse to run, before cron first starts it."""
+"""Provides the deployment check that finds a command which would refuse to run, before cron first starts it."""
 
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
@@ -25,11 +26,12 @@ def check_prefix(**_: object) -> list[Any]:
 
 
 def _command_with_default_name(app: str, name: str) -> LockedCommandMixin | None:
-    """Returns a command if the mixin names its lock. An override of `get_lock_name()` may need the arguments."""
+    """Returns a command if the mixin names its lock. An override may choose a name from the arguments."""
     if app.startswith("django."):
         return None
-    try:
+    with suppress(Exception, SystemExit):  # A command that cannot be loaded must not hide the errors of the others.
         kind = import_module(f"{app}.management.commands.{name}").Command
-        return kind() if getattr(kind, "get_lock_name", None) is LockedCommandMixin.get_lock_name else None
-    except Exception, SystemExit:  # noqa: BLE001  # A command that cannot be loaded must not stop all the others.
-        return None
+        if kind.get_lock_name is LockedCommandMixin.get_lock_name and kind.execute is LockedCommandMixin.execute:
+            command: LockedCommandMixin = kind()
+            return command
+    return None

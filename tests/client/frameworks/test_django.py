@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import nullcontext
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -431,16 +432,29 @@ def test_django_command_that_can_be_skipped_needs_a_prefix_or_a_lock_name(server
         ({}, False),
         ({"lock_cron": "@yearly", "lock_name": "yearly"}, False),
         ({"lock_cron": "@yearly", "get_lock_name": lambda _, **options: options["shop"]}, False),
+        ({"lock_cron": "@yearly", "execute": lambda self, **options: setattr(self, "lock_name", "shop")}, False),
     ],
 )
-def test_check_fails_if_a_command_lacks_the_prefix_that_it_needs(monkeypatch, attributes, is_refused) -> None:
+def test_deployment_check_fails_if_a_command_lacks_the_prefix_it_needs(monkeypatch, attributes, is_refused) -> None:
     module = SimpleNamespace(Command=type(command(**attributes)))
     monkeypatch.setitem(sys.modules, "shop.management.commands.remind", module)
     monkeypatch.setattr("lockd_client.django.checks.get_commands", lambda: {"broken": "missing", "remind": "shop"})
-    call_command("check", stdout=io.StringIO())
+    check = partial(call_command, "check", deploy=True, tags=["commands"], stdout=io.StringIO())
+    check()
     refusal = pytest.raises(CommandError, match=r'manage.py remind: \(lockd.E001\) .*"PREFIX". is not set')
     with override_settings(LOCKD={}), refusal if is_refused else nullcontext():
+        check()
+
+
+def test_checks_that_precede_every_command_do_not_import_other_commands(monkeypatch) -> None:
+    imported: list[str] = []
+    monkeypatch.setattr("lockd_client.django.checks.get_commands", lambda: {"crawl": "shop"})
+    monkeypatch.setattr("lockd_client.django.checks.import_module", imported.append)
+    with override_settings(LOCKD={}):
         call_command("check", stdout=io.StringIO())
+        assert imported == []
+        call_command("check", deploy=True, tags=["commands"], stdout=io.StringIO())
+    assert imported == ["shop.management.commands.crawl"]
 
 
 def test_scheduled_django_command_runs_until_it_returns_once(caplog: pytest.LogCaptureFixture) -> None:
