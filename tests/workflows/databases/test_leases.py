@@ -6,7 +6,7 @@ import random
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace as changed
 from functools import partial
 from typing import cast
@@ -73,6 +73,9 @@ class Job:
         if remaining < 600:
             self._renewed.set()
         return remaining
+
+    def recording(self, name, key, keep):
+        return nullcontext()
 
     def is_halted(self):
         return self.halted
