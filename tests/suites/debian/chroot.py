@@ -153,7 +153,7 @@ def try_it(folder: Path) -> None:
         python(root, LONG_C_CALL)
         report("a C call kept its lock for three TTLs")
     inside(root, "apt-get purge -y -qq lockd && test ! -e /usr/lib/lockd")
-    report("purging left nothing")
+    report("purging removed all of /usr/lib/lockd")
 
 
 def main() -> int:
