@@ -237,7 +237,8 @@ def test_copy_is_refused_if_a_table_that_was_empty_has_got_rows(mariadb, new_nam
 
 
 def test_index_build_is_reported_and_ends_when_the_copy_is_stopped(source, target, monkeypatch):
-    build, shown = late_indexes.LateIndexes.build, []
+    build = late_indexes.LateIndexes.build
+    shown: list[Progress] = []
 
     def builds():
         return [each for each in rows(source, "SHOW PROCESSLIST") if str(each[7]).startswith("ALTER TABLE")]
