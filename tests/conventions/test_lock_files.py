@@ -42,7 +42,7 @@ def needs() -> Iterator[Requirement]:
 
 def unmet(requirements, pins):
     def is_met(need):
-        versions = [version for name, version in pins if name == canonicalize_name(need.name)] or ["0"]
+        versions = [version for name, version in pins if name == canonicalize_name(need.name)]
         return any(need.specifier.contains(version, prereleases=True) for version in versions)
 
     return [str(each) for each in requirements if not is_met(each)]
@@ -73,7 +73,7 @@ def test_build_dependencies_are_pinned_in_the_requirements_files():
 
 def test_lock_file_of_the_floor_has_the_lower_bounds():
     own = project("pyproject.toml")["project"]["dependencies"]
-    assert unmet(map(Requirement, [*floor.pins(), *own]), locked("floor")) == [], STALE
+    assert unmet(map(Requirement, [*floor.pins(), *floor.TOOLS, *own]), locked("floor")) == [], STALE
 
 
 def test_floor_has_every_extra_of_the_client():
