@@ -34,7 +34,7 @@ if sys.argv[1] in counting.SHAPES:
 """
 
 Counts = Mapping[str, float]
-"""This maps the name of each thing that is counted to its number per pair."""
+"""The number per pair of each thing that is counted, by its name."""
 
 
 @dataclass(frozen=True)

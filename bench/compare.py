@@ -52,7 +52,7 @@ HEADLINES: dict[str, tuple[int, NameOf]] = {
     "one lock with 4 waiters": (4, one_name),
     "one lock with 64 waiters": (64, one_name),
 }
-"""This maps the title of each row of the main table to its number of processes and the names that they lock."""
+"""Maps the title of each row of the main table to its number of processes and the names that they lock."""
 
 TASKS = 64
 LOCKS, SESSIONS = 1_000_000, 10_000

@@ -85,9 +85,9 @@ UNARY = "Lock, unary"
 REFUSED = "waits, all refused"
 """In this case the greedy caller has reached its limit on waiting requests, so each further one is refused."""
 SIXTEEN = "16 calls at once"
-"""This control case shows how ordinary load on the cluster affects the modest caller."""
+"""A control case that shows how ordinary load on the cluster affects the modest caller."""
 COMPUTES = "computes, calls nobody"
-"""This control case shows how a process that only occupies a core affects the modest caller."""
+"""A control case that shows how a process that only occupies a core affects the modest caller."""
 KINDS = (*STREAMS, REFUSED, UNARY, SIXTEEN, COMPUTES)
 
 

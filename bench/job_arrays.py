@@ -34,7 +34,7 @@ CALL_S, JOB_TTL_S, WITHIN_S = 60.0, 600.0, 600.0
 UNRELATED_TTL_S, P99_TARGET_S, PAUSE_S = 5.0, 0.25, 0.01
 
 Phases = dict[str, tuple[float, float, float]]
-"""This maps each phase to its start, its end, and the CPU seconds that the busiest node spent on it."""
+"""Each phase's start and end, and the CPU seconds that the busiest node spent on it."""
 
 
 def bystander(endpoints: list[str], pipe: Connection) -> None:

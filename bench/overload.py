@@ -44,7 +44,7 @@ DEADLINE_MAX_S = 120
 """With a longer deadline, the queue would outgrow a node's default limit of 10,000 waiters."""
 
 Attempt = Callable[[str], Awaitable[bool]]
-"""This function waits for the named lock and releases it. It returns whether it got the lock."""
+"""Waits for the named lock and releases it. It returns whether it got the lock."""
 
 
 class Callers:

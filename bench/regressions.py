@@ -41,13 +41,13 @@ SERVICES = {
     "single": "lockd, single calls",
     "spread": "lockd's Redis port",
 }
-"""This maps the short name of each service to its title."""
+"""The title of each service, by its short name."""
 
 COLUMNS = ("rounds", "median ratio", "95 % interval", "by pass", "ratio of means", "")
 """In the row of a shape, these columns follow its name and its two rates."""
 
 Sides = Sequence[JsonProcess]
-"""These processes run the clients of this checkout and of the baseline, in that order."""
+"""The processes that run the clients of this checkout and of the baseline, in that order."""
 
 
 @dataclass

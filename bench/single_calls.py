@@ -25,7 +25,7 @@ from tests.compatibility.released import ROOT
 from tests.support.cluster import Cluster, running
 
 BASELINE = "a9a92fbf"
-"""This is release 0.10.0, the last one in which single calls did not wait for each other."""
+"""Release 0.10.0, the last one in which single calls did not wait for each other."""
 
 BACKLOG, CONNECTIONS = 2_000, 4
 """The backlog is spread over several connections, because each may have only 1,000 calls in progress."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 DIGITS = 8
 DIRTY = "-dirty"
-"""This follows the commit if tracked files had changes that were not committed."""
+"""The commit's suffix if tracked files had changes that were not committed."""
 GIT_TIMEOUT_S = 10.0
 
 _COMMIT = re.compile(rf"([0-9a-f]{{{DIGITS}}})[0-9a-f]*({DIRTY})?")

@@ -12,7 +12,7 @@ INTERVAL_S = 0.02
 """The minimum pause between two barriers, so that callers with invalid tokens cannot flood the Raft log."""
 
 PassBarrier = Callable[[float], Awaitable[object]]
-"""This function returns once the node has applied everything committed before the call. It takes a timeout in seconds,
+"""Returns once the node has applied everything committed before the call. It takes a timeout in seconds,
 and may raise RaftError.
 """
 

@@ -635,10 +635,10 @@ RULES: Mapping[type, Rule] = {
 }
 
 BREAK = replace(RULES[c.Release], role=Role.ADMIN, names=_to_break, by_token=True, audit=_audit_break)
-"""This rule applies to a Release with `force`, which can break another caller's hold."""
+"""The rule for a Release with `force`, which can break another caller's hold."""
 
 STOP = replace(RULES[c.Release], audit=_audit_break)
-"""This rule applies to a Release with `stop_ms` but without `force`, which can break only the caller's own hold."""
+"""The rule for a Release with `stop_ms` but without `force`, which can break only the caller's own hold."""
 
 
 _NODE_COMMAND = _OPERATOR(check=lambda _command, _limits: None)

@@ -30,7 +30,7 @@ class Text(click.ParamType[str]):
 
     name = "text"
     error_suffix = ""
-    """This text ends every error message."""
+    """The text that ends every error message."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         try:

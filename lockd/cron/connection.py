@@ -29,7 +29,7 @@ _EXPLANATIONS: dict[type[LockdError], str] = {
     Unauthenticated: "Authentication failed. Check the access token (--token-file, LOCKD_TOKEN, LOCKD_TOKEN_FILE or "
     "client.toml) or the client certificate (--cert and --key).",
 }
-"""These replace the client's own explanations, which give advice about Python arguments."""
+"""Replacements for the client's own explanations, which give advice about Python arguments."""
 
 
 def describe_error(error: LockdError) -> str:

@@ -26,7 +26,7 @@ class JobRun:
 
     def __init__(self, name: str, key: str, request: Request, job_input: str, spawner: Spawner, log: Log) -> None:
         self.started: Future[bool] = Future()
-        """This becomes true when the job starts, or false if the process ends before that."""
+        """Becomes true when the job starts, or false if the process ends before that."""
         self.ended: Future[int] = Future()
         """The exit status of the process. It is set once the job's result has been logged."""
         self._name = name

@@ -34,7 +34,7 @@ _MISCONFIGURED: dict[type[LockdError], int] = {
     PermissionDenied: os.EX_NOPERM,
     Unauthenticated: os.EX_NOPERM,
 }
-"""These errors end a scheduler that has never reached the cluster, each with its exit code."""
+"""The errors that end a scheduler that has never reached the cluster, each with its exit code."""
 
 
 class Scheduler:

@@ -23,7 +23,7 @@ BLOCK_BYTES = 16 * 1024
 """A block is full when its rows take this many bytes. Until then, it is written again whenever it has grown."""
 
 OPEN_REFUSALS_MAX = 10_000
-"""This many rows of refusals are kept in memory, so that further attempts can be added to them."""
+"""The most rows of refusals that are kept in memory, so that further attempts can be added to them."""
 
 
 class _OpenBlock(Struct, gc=False, eq=False):

@@ -50,7 +50,7 @@ class Summary(Struct, array_like=True):
 
     revision: int = 0
     clock_ms: int = 0
-    """These two are copies from the head. If they differ from it, an older release has used the store since."""
+    """Two copies from the head. If they differ from it, an older release has used the store since."""
     gaps: list[Gap] = field(default_factory=list)
     parts: dict[str, Part] = field(default_factory=dict)
     notable_bytes: int = 0

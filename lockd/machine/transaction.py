@@ -81,7 +81,7 @@ class Transaction:
         """The wants that have stopped blocking since grant_waiters() last ran. It rechecks overlapping waiters."""
         scalars = state.scalars
         self._revision, self._last_token, self.last_lease = scalars.revision, scalars.last_token, scalars.last_lease
-        """These counters are written back to the state by finish()."""
+        """The counters that finish() writes back to the state."""
 
     @cached_property
     def search_budget(self) -> Budget:

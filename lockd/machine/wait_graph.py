@@ -229,7 +229,7 @@ class _Party:
 
 
 _Visited = dict[object, int]
-"""This maps each want that a search has followed to the latest horizon up to which it was followed."""
+"""The latest horizon up to which a search has followed each want."""
 
 
 class WaitGraph:

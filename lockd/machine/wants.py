@@ -12,7 +12,7 @@ CONFLICTS: dict[Mode, frozenset[Mode]] = {
     **dict.fromkeys(SHARED_MODES, frozenset(Mode) - SHARED_MODES),
     Mode.SLOTS: frozenset(Mode) - {Mode.SLOTS},
 }
-"""This table lists the modes with which each mode conflicts. blocking.py decides between requests for slots."""
+"""The modes with which each mode conflicts. blocking.py decides between requests for slots."""
 
 
 def is_plain(wants: tuple[Want, ...]) -> bool:

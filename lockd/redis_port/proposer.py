@@ -21,10 +21,10 @@ WITHDRAWN_MAX = 10_000
 """A node remembers the latest withdrawn acquisition of this many locks."""
 
 _NOT_RETRIED = b"\x01"
-"""This replaces a request's digest. Unlike with GENERATED_DIGEST, the node does not retry it once it has expired."""
+"""A stand-in for a request's digest. Unlike with GENERATED_DIGEST, the node does not retry it once it has expired."""
 
 Build = Callable[[c.CallId, c.Request], c.Command]
-"""This function builds a command from its call ID and its request ID."""
+"""Builds a command from its call ID and its request ID."""
 
 
 class Proposer:

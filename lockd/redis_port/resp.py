@@ -36,7 +36,7 @@ Reply = None | int | bytes | str | Status | Pushes | RedisError | list["Reply"] 
 OK = Status("OK")
 
 NO_REPLY = Pushes([])
-"""This is sent in place of a reply when the node hangs up."""
+"""What takes the place of a reply when the node hangs up."""
 
 
 class Parser:

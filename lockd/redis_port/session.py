@@ -19,7 +19,7 @@ class Session:
     """The client's `host:port`."""
     local_address: tuple[str, int]
     is_connected: Callable[[], bool]
-    """This function returns False once the client has closed the connection, even if input remains to be read."""
+    """Returns False once the client has closed the connection, even if input remains to be read."""
     wait_for_turn: Callable[[], Awaitable[None]]
     """A deferred command awaits this to wait until no earlier command of the connection can hold up its reply."""
     certificate: Certificate | None = None

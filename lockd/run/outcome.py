@@ -40,7 +40,7 @@ class Termination(NamedTuple):
     """The name of the command, or a phrase for its background processes."""
     at: str
     is_killed: bool = True
-    """This is false if the work belongs to another user, and so went on until it exited by itself."""
+    """False if the work belongs to another user, and so went on until it exited by itself."""
     pause: float = 0.0
     """The seconds for which the supervisor did not run, if that may have cost the lock."""
     why: str = ""
@@ -94,7 +94,7 @@ class Facts(NamedTuple):
     is_being_broken: bool = False
 
     has_started: bool = True
-    """This is false if the command's process, or one of its helpers, was killed before the command could start."""
+    """False if the command's process, or one of its helpers, was killed before the command could start."""
     killed_by: int = 0
     """The signal that killed the command's own process."""
     termination: Termination | None = None
@@ -103,7 +103,7 @@ class Facts(NamedTuple):
     crashed_by: int = 0
     """The signal with which the command crashed, if it left processes behind that had to be stopped."""
     lost_helper: str = ""
-    """This is "watchdog" or "witness" if someone killed that process."""
+    """Either "watchdog" or "witness" if someone killed that process."""
     stopped_by: int = 0
     """The first signal that told the work to stop."""
     warned_by: int = 0
@@ -147,7 +147,7 @@ class Failure(NamedTuple):
     cause: "FailureCause"
     code: int = 0
     has_had_turn: bool = False
-    """This is false if the work was cut off because its supervisor was lost or told to stop."""
+    """False if the work was cut off because its supervisor was lost or told to stop."""
 
 
 def failure_of(facts: Facts, outcome: Outcome) -> Failure | None:

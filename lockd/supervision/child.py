@@ -72,7 +72,7 @@ class Child:
         if ignores_children:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         self._foreign_groups = {os.getpgrp()} | {process.group for process in _own_descendants()}
-        """These process groups are not the command's: our own, and those that a shell started before it exec'd us.
+        """The process groups that are not the command's: our own, and those that a shell started before it exec'd us.
         """
         kernel.become_subreaper()
         # In a pipeline, another process such as a pager may need the terminal too.
@@ -110,13 +110,13 @@ class Child:
         self.background_failure: processes.Failure | None = None
         """The first tracked process that failed after the command had exited."""
         self.is_terminated = self.is_killed = False
-        """These say whether the work was sent SIGTERM or SIGKILL because of its deadline, here or by the watchdog."""
+        """Whether the work was sent SIGTERM or SIGKILL because of its deadline, here or by the watchdog."""
         self.may_kill = True
-        """This is false if the work belongs to another user, so that SIGKILL was denied."""
+        """False if the work belongs to another user, so that SIGKILL was denied."""
         self.needs_witness = needs_witness
         """If this is true, the work is killed when its witness dies, because its exit code can no longer be trusted."""
         self.lost_helper = ""
-        """This is "watchdog" or "witness" once someone has killed that process."""
+        """Either "watchdog" or "witness" once someone has killed that process."""
         self.launchers: set[str] = set()
         """The launchers that were running when the work was told to stop, or was killed."""
         self._is_finished = self._is_closed = False

@@ -6,9 +6,9 @@ WAITING_FORMS = {
     "bsub": "`bsub -K`",
 }
 SUBMITTERS = tuple(WAITING_FORMS)
-"""These submit a job to Slurm, PBS, Grid Engine or LSF. Unless they are told to wait, they exit before it has run."""
+"""The submit commands of Slurm, PBS, Grid Engine or LSF. Unless they are told to wait, they exit before it has run."""
 PARALLEL = ("srun", "mpirun", "mpiexec", "orterun", "prterun", "prun", "oshrun", "mpirun_rsh", "aprun", "jsrun")
-"""These start the tasks of a parallel job. If they are told to stop, they end their tasks before they exit."""
+"""The launchers of parallel jobs. If they are told to stop, they end their tasks before they exit."""
 _REMOTE = ("ssh", "pdsh", "clush", "qrsh", "lsrun", "blaunch", "pbsdsh")
 _CONTAINERS = ("docker", "docker-compose", "podman", "nerdctl", "kubectl", "oc", "systemd-run")
 

@@ -24,10 +24,10 @@ _WRAPPERS = frozenset(
     {"env", "exec", "time", "nice", "ionice", "chrt", "taskset", "numactl", "nohup", "setsid", "stdbuf", "timeout"}
     | {"sudo", "doas", "su", "runuser", "setpriv", "flock", "chronic", "xargs", "parallel", "salloc", "eval"}
 )
-"""These programs run a command that is among their arguments."""
+"""Programs that run a command that is among their arguments."""
 _KEYWORDS = frozenset({"if", "then", "elif", "else", "fi", "while", "until", "do", "done", "esac", "!", "{", "}"})
 _PREPARATIONS = frozenset({"cd", "set", "export", "umask", "ulimit", "trap", "test", "[", "[[", ".", "source", "for"})
-"""These commands say little about what a script is for."""
+"""Commands that say little about what a script is for."""
 
 _HERE_DOCUMENT = re.compile(
     r"""(?<!<)<<-?[ \t]*+['"\\]?([A-Za-z_]\w*+)['"]?([^\n]*+\n?).*?(?:^\t*+\1$|\Z)""", re.DOTALL | re.MULTILINE

@@ -35,7 +35,7 @@ HELPER_SHUTDOWN_S = 10.0
 _ORDER = struct.Struct("ddi")
 """The supervisor sends the times for SIGTERM and for SIGKILL on `kernel.clock()`, or else a session to kill too."""
 _DISMISSED = -math.inf
-"""This deadline tells the watchdog to exit without killing anything."""
+"""The deadline that tells the watchdog to exit without killing anything."""
 _REPORT = struct.Struct("iii16s")
 """The watchdog sends a kind of report, a process ID, a wait status and the name of a process that has failed."""
 
@@ -64,7 +64,7 @@ class Report(IntEnum):
     LAUNCHER = 6
     """The watchdog has signalled a launcher. In place of a status, the report has its index in `LAUNCHERS`."""
     GROUP = 7
-    """This process group has background work. It is reported only if /proc hides processes."""
+    """A process group that has background work. It is reported only if /proc hides processes."""
     ONLY_DAEMONS = 8
     """All the processes that are left are daemons. This is reported only if /proc hides processes."""
 

@@ -21,7 +21,7 @@ NOTIFYING: tuple[int, ...] = (
     *(getattr(signal, f"SIG{name}") for name in _NOTIFYING_NAMES if hasattr(signal, f"SIG{name}")),
     *range(getattr(signal, "SIGRTMIN", 1), getattr(signal, "SIGRTMAX", 0) + 1),
 )
-"""These signals are forwarded to a running command, and have no effect before it has started."""
+"""The signals that are forwarded to a running command. They have no effect before it has started."""
 WARNING = frozenset(NOTIFYING) - STOPPING - {signal.SIGWINCH}
 """Work that gets one of these signals may carry on, or may save a checkpoint and exit."""
 NEEDS_TERMINAL = frozenset({signal.SIGTTIN, signal.SIGTTOU})
@@ -70,7 +70,7 @@ class Witness:
         self.terminal_request = 0
         """The latest signal of `NEEDS_TERMINAL` that has been read, or 0. Whoever handles it resets it."""
         self.was_killed = False
-        """This is true if `dismiss()` found that someone had killed the witness."""
+        """True if `dismiss()` found that someone had killed the witness."""
 
     def received_signals(self) -> list[ReceivedSignal]:
         """Returns the newly received stopping and warning signals, without blocking."""

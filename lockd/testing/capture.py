@@ -30,7 +30,7 @@ SHARING_MODULES = ("lockd_client.celery.clients", "lockd_client._api.copies")
 """Like DJANGO, these modules create a client on first use and keep it for the life of the process."""
 
 _CONNECTION = ("_transport", "_sessions", "_issued", "_endpoints", "_credentials", "_arguments")
-"""These attributes tie a client to a cluster."""
+"""The attributes that tie a client to a cluster."""
 
 _log = logging.getLogger("lockd.testing")
 

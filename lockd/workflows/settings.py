@@ -56,7 +56,7 @@ _RESTRICTIONS: Final = (
     "ask_tokens",
     "dispatch_species",
 )
-"""These settings permit more if they are unset, so an empty value is an error instead of selecting the default."""
+"""Settings that permit more if they are unset. An empty value is an error instead of selecting the default."""
 
 _DEPENDENCIES: Final[Mapping[str, tuple[str, ...]]] = {
     "smtp_server": ("mail_from", "smtp_security", "smtp_cacert", "smtp_user"),

@@ -12,10 +12,10 @@ from typing import Final
 from lockd.supervision.scripts import SHELLS
 
 _TAKE_SCRIPTS: Final = SHELLS | {"fish", "su", "runuser", "sg", "flock", "script", "sbatch"}
-"""These programs give a shell the word that follows one of the options in _SCRIPT_OPTION."""
+"""Programs that give a shell the word that follows one of the options in _SCRIPT_OPTION."""
 _SCRIPT_OPTION: Final = re.compile(r"-[A-Za-z]*c[A-Za-z]*|--(?:command|wrap)(?P<script>=.*)?", re.DOTALL)
 _JOIN_ARGUMENTS: Final = frozenset({"ssh", "pdsh", "clush", "qrsh", "bsub", "parallel"})
-"""These programs join their arguments into a script, usually for a shell on another host."""
+"""Programs that join their arguments into a script, usually for a shell on another host."""
 
 _QUOTED: Final = r"""\\.|'[^']*'|"(?:\\.|[^"\\])*\""""
 _WORD: Final = re.compile(rf"(?:{_QUOTED}|[^ \t\r\n])+", re.DOTALL)

@@ -13,7 +13,7 @@ from lockd.wording import shell_word as shell_word
 from lockd.wording import timestamp as timestamp
 
 CUT = "…"
-"""This character replaces the middle of a value that was shortened."""
+"""The character that replaces the middle of a value that was shortened."""
 
 _TRAILING_COMMAND = re.compile(r"(?<=:)(?<!^lockd:) (?=lockd )")
 _WORD = re.compile(r"(?:`[^`]*`|[^ ])+")  # A command in backticks counts as one word.

@@ -20,7 +20,7 @@ _NO_QUEUES: dict[Mode, Queue] = {}
 _NO_PASSING: dict[Key, int] = {}
 _NO_DELAYS: dict[DelayKey, int] = {}
 _NO_SEMAPHORE = Semaphore()
-"""These empty values are shared by all locks without waiters, delays or slots, which is most. Never modify them."""
+"""The empty values that all locks without waiters, delays or slots share. Never modify them."""
 
 
 class Lock:
@@ -73,7 +73,7 @@ class Lock:
 
 
 NO_LOCK = Lock("")
-"""This shared empty value is returned for a name that has no holds, waiters or delays."""
+"""The shared empty value for a name that has no holds, waiters or delays."""
 
 
 class LockTable:

@@ -9,7 +9,7 @@ from lockd.machine.index.locks import Locks
 from lockd.machine.tables import Hold, Waiter
 
 _NO_WAITERS: dict[Key, int] = {}
-"""This empty container is shared by all leases and agents without waiters, which is most. Never modify it."""
+"""The empty container that all leases and agents without waiters share. Never modify it."""
 
 
 class Dependents:
@@ -51,7 +51,7 @@ def remove_dependent[KeyT](index: dict[KeyT, Dependents], key: KeyT, item: int |
 
 
 NO_DEPENDENTS = Dependents()
-"""This shared empty value is returned for a lease or agent that has no holds or waiters."""
+"""The shared empty value for a lease or agent that has no holds or waiters."""
 
 
 class Index:
@@ -72,7 +72,7 @@ class Index:
         """The number of holds and waiters of each owner label that has any."""
         self.names_held: defaultdict[str, int] = defaultdict(int)
         self.names_awaited: defaultdict[str, int] = defaultdict(int)
-        """These count the locks that each identity holds and waits for. A new quota starts from these counts."""
+        """The numbers of locks that each identity holds and waits for. A new quota starts from these counts."""
         self.bytes = 0
         """The bytes taken by the names and strings of holds and waiters, in addition to the fixed cost of each row."""
 

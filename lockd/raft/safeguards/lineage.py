@@ -13,7 +13,7 @@ from itertools import combinations
 from typing import NamedTuple
 
 UNKNOWN = 0
-"""This source stands for any copy that a release before 0.9.0 has made, because those releases record no sources."""
+"""The source of any copy that a release before 0.9.0 has made, because those releases record no sources."""
 
 UNRECORDED = frozenset({UNKNOWN})
 

@@ -5,10 +5,10 @@ from enum import StrEnum
 from typing import NamedTuple
 
 UNDECIDED = "the nodes cannot decide which state is right"
-"""These words mark the message of a divergence that an operator has to resolve."""
+"""The words that mark the message of a divergence that an operator has to resolve."""
 
 REPAIR = "Repair node"
-"""These words mark the message of a node that knows that a peer's state is the wrong one."""
+"""The words that mark the message of a node that knows that a peer's state is the wrong one."""
 
 
 class ProblemKind(StrEnum):

@@ -31,7 +31,7 @@ TOTALS: Final = (
     "recently_refused",
     "warnings",
 )
-"""These fields of a status are hidden from callers that are restricted to prefixes."""
+"""The fields of a status that are hidden from callers that are restricted to prefixes."""
 
 CERTIFICATES_MAX = 5
 """A status names only this many expiring client certificates, because every client and peer receives it."""

@@ -9,7 +9,7 @@ KEEPALIVE = (
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.ping_timeout_ms", 5_000),
 )
-"""These options close the connection of a vanished client within 15 s, which withdraws its waiting calls. Without
+"""Options that close the connection of a vanished client within 15 s, which withdraws its waiting calls. Without
 ping_timeout_ms, gRPC waits a minute for the answer to a ping, regardless of keepalive_timeout_ms.
 """
 
@@ -22,7 +22,7 @@ IDLE = (
     ("grpc.server_handshake_timeout_ms", 10_000),
     ("grpc.max_connection_idle_ms", 300_000),
 )
-"""These options close connections that never finish the handshake or stay idle, to free capacity for other clients."""
+"""Options that close connections that never finish the handshake or stay idle, to free capacity for other clients."""
 
 ServerOptions = Sequence[tuple[str, int]]
 
@@ -32,7 +32,7 @@ PENDING = (
     ("grpc.server.max_pending_requests", 20_000),
     ("grpc.server.max_pending_requests_hard_limit", 20_000),
 )
-"""These options limit the calls that have arrived but are not being handled yet. Above the limit, gRPC cancels
+"""Options that limit the calls that have arrived but are not being handled yet. Above the limit, gRPC cancels
 new calls without a reason. Its default of 1,000 is low enough for one client's burst to reach. Each waiting call can
 keep about 35 KB of a closed connection in memory.
 """
@@ -41,7 +41,7 @@ FLOW_CONTROL = (
     ("grpc.http2.bdp_probe", 0),
     ("grpc.http2.lookahead_bytes", 256 * 1024),
 )
-"""These options set a fixed receive window. By default gRPC estimates one, with a ping after nearly every request of an
+"""Options for a fixed receive window. By default gRPC estimates one, with a ping after nearly every request of an
 idle client. Without these pings and the clients' own, nodes with idle clients use about 12 % less CPU.
 """
 

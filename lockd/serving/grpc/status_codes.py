@@ -7,13 +7,13 @@ from lockd.serving.errors import STATUSES
 CODES = {reason: grpc.StatusCode[name] for reason, (name, _) in STATUSES.items()}
 
 REASON_TRAILER = "lockd-reason"
-"""This trailer carries the name of the error's reason in ASCII. lockd's own client reads it."""
+"""The trailer with the name of the error's reason in ASCII. lockd's own client reads it."""
 
 CLUSTER_HEADER = "lockd-cluster-id"
-"""This optional request header carries the ID of the cluster that the call is meant for."""
+"""An optional request header with the ID of the cluster that the call is meant for."""
 
 LEADER_TRAILER = "lockd-leader"
-"""This trailer carries the client address of the leader, as far as this node knows it."""
+"""The trailer with the client address of the leader, as far as this node knows it."""
 
 
 def number(code: grpc.StatusCode) -> int:

@@ -18,7 +18,7 @@ from lockd_client.locks import Lock, Session
 from lockd_client.values import Mode, State
 
 TTL_S = 30.0
-"""This is also the default of `lockd run`, so a copy or a command survives the same outages of lockd."""
+"""The default of `lockd run` too, so that a copy or a command survives the same outages of lockd."""
 CHECK_INTERVAL_S = 2.0  # how often check() asks lockd whether the locks are still held
 HOLDERS_MAX = 10  # the most owners that a waiting job lists
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 
 SUSPENDED_MAX = 200  # claimed jobs of one group that have no slot
 STARTING_MAX = 8
-"""This many jobs of a named lane can be starting, which means that they have not paused or waited yet.
+"""The most jobs of a named lane that can be starting, which means that they have not paused or waited yet.
 
 On a busy machine, any number would otherwise pile up, and delay the renewal of all leases.
 """

@@ -7,7 +7,7 @@ handlers such as that of `faulthandler.register()`. Python cannot read either, s
 from collections.abc import Callable
 
 SIZE = 256
-"""This many bytes hold a `struct sigaction` on any platform. Its fields are never interpreted."""
+"""Enough bytes for a `struct sigaction` on any platform. Its fields are never interpreted."""
 
 _sigaction: Callable[[int, object, object], int] | None
 try:

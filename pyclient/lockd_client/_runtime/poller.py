@@ -37,7 +37,7 @@ CATCH_UP_S = 0.05
 SLEEP_MAX_S = 60.0
 STOP_WAIT_S = 0.1
 NO_SIGPIPE: int = getattr(socket, "MSG_NOSIGNAL", 0)
-"""This flag keeps a write to a closed socket from ending a program that has restored the default action of SIGPIPE."""
+"""Keeps a write to a closed socket from ending a program that has restored the default action of SIGPIPE."""
 
 
 class Job:
@@ -98,7 +98,7 @@ class Poller:
         self._requested: dict[Job, None] = {}
         self._socket_count = 0
         self.is_stopped = threads.Event()
-        """This is set while there is no thread."""
+        """Set while there is no thread."""
         self.is_stopped.set()
         self._wakes_at = -math.inf  # when the thread's wait ends, if it is waiting
         self.polled_at = -math.inf

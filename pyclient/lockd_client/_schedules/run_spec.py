@@ -41,7 +41,7 @@ class RunSpec:
     """Says which work a lock is for, by a fixed `key` or by a `schedule`. The constructor raises InvalidArgument."""
 
     ends_with_block: bool = True
-    """This is false if the caller of `__enter__()` records the success itself, after any transaction has ended."""
+    """False if the caller of `__enter__()` records the success itself, after any transaction has ended."""
 
     def __init__(
         self,

@@ -21,7 +21,7 @@ from lockd_client.celery._markers import TASK_ID
 SEARCHED = 100
 """A sender looks for a message among this many of the newest in its queue."""
 UNKNOWN_QUEUE = "?"
-"""This stands for the queue of a message whose route names only an exchange."""
+"""The queue of a message whose route names only an exchange."""
 CLOCK_SKEW_S = 1.0
 """ETAs that are this close count as equal, because they come from the clocks of different senders."""
 
@@ -32,7 +32,7 @@ class QueuedMessage:
 
     task_id: str
     message_id: str = ""
-    """This is empty if no copy can stand in for the message, because other tasks are linked to it."""
+    """Empty if no copy can stand in for the message, because other tasks are linked to it."""
     queue: str = ""
     eta: float = 0.0
     expires: float = math.inf

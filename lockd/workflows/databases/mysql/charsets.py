@@ -15,7 +15,7 @@ UTF8 = frozenset({"utf8", "utf8mb3", "utf8mb4"})
 
 _LOSSLESS = frozenset({"", "latin1", "utf8", "utf8mb3"})
 AMBIGUOUS = frozenset({"armscii8", "big5", "cp932", "eucjpms", "sjis", "tis620", "ujis"})
-"""These have several codes for some characters. In sjis, for example, both 0x5C and 0x815F are a backslash."""
+"""Character sets with several codes for some characters. In sjis, for example, both 0x5C and 0x815F are a backslash."""
 
 
 def charset_of(collation: str) -> str:

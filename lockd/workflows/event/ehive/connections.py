@@ -18,7 +18,7 @@ from lockd.workflows.steps import TryAgain, current_run
 
 TIMEOUT_S: Final = 30.0
 CALLS_MAX: Final = 4
-"""This many calls can use one pipeline at a time, and this many can be connecting to one server."""
+"""The most calls that use one pipeline at a time, and the most that are connecting to one server."""
 STALLED_AFTER_S: Final = 5.0
 """Further calls wait for their turn, unless all of those have already taken this long."""
 
