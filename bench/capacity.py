@@ -324,7 +324,7 @@ def timed_break(cluster: Cluster, fault: Fault) -> tuple[float, bool]:
     leader = cluster.wait_until_healthy()
     others = cluster.others(leader)
 
-    def start(nodes: list[int], *arguments: str) -> "subprocess.Popen[str]":
+    def start(nodes: list[int], *arguments: str) -> subprocess.Popen[str]:
         environment = {**os.environ, "LOCKD_ENDPOINTS": ",".join(cluster.endpoints(*nodes))}
         command = [LOCKD, *arguments]
         return subprocess.Popen(command, env=environment, text=True, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)

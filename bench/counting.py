@@ -127,7 +127,7 @@ class Tally:
 class PeerLink:
     """Carries one node's frames to its peers."""
 
-    def __init__(self, cluster: "Cluster", me: int, *_: object, **__: object) -> None:
+    def __init__(self, cluster: Cluster, me: int, *_: object, **__: object) -> None:
         self._cluster, self._me = cluster, me
 
     def send(self, peer: int, data: bytes) -> None:
@@ -138,7 +138,7 @@ class Call:
     """Stands for a node's end of a gRPC call, and runs the node's handler for it. `respond` gets the responses."""
 
     def __init__(
-        self, cluster: "Cluster", node: int, path: str, metadata: Any, respond: Callable[[bytes], object]
+        self, cluster: Cluster, node: int, path: str, metadata: Any, respond: Callable[[bytes], object]
     ) -> None:
         self._cluster = cluster
         self._node = f"node {node}"
@@ -183,7 +183,7 @@ class Server:
     Like a node, it updates the windows of the stream and of the connection with each response.
     """
 
-    def __init__(self, cluster: "Cluster", node: int, sock: socket.socket) -> None:
+    def __init__(self, cluster: Cluster, node: int, sock: socket.socket) -> None:
         self._call = partial(Call, cluster, node)
         self._socket = sock
         self._calls: dict[int, Call] = {}
@@ -246,7 +246,7 @@ class Server:
 class ClientSocket(socket.socket):
     """Stands for a TCP socket of the client. It is one end of a socket pair, whose other end is a Server."""
 
-    def __init__(self, cluster: "Cluster", *_: object) -> None:
+    def __init__(self, cluster: Cluster, *_: object) -> None:
         ours, theirs = socket.socketpair()
         super().__init__(fileno=ours.detach())
         self._cluster = cluster
@@ -310,7 +310,7 @@ class Cluster:
         ):
             return Node(config, store, MemorySnapshots(), ThreadPoolExecutor(1), lambda: config)
 
-    def start(self, process: str, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+    def start(self, process: str, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         self._tasks.append(self._loop.create_task(work, context=self._contexts[process].copy()))
         return self._tasks[-1]
 

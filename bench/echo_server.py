@@ -42,7 +42,7 @@ def handlers() -> list[grpc.GenericRpcHandler]:
     return [grpc.method_handlers_generic_handler(service, methods) for service, methods in services.items()]
 
 
-def handler(answer: bytes) -> "grpc.RpcMethodHandler[bytes, bytes]":
+def handler(answer: bytes) -> grpc.RpcMethodHandler[bytes, bytes]:
     async def echo(_request: bytes, _context: object) -> bytes:
         return answer
 

@@ -41,7 +41,7 @@ class Series:
         values = self.all
         return values[min(len(values) - 1, int(part * len(values)))]
 
-    def ratio_to(self, reference: "Series") -> float:
+    def ratio_to(self, reference: Series) -> float:
         """Returns the median ratio of the two series over the rounds, which cancels out load that slows a whole
         round.
         """

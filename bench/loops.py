@@ -47,7 +47,7 @@ class Row:
     def rates(self) -> list[float]:
         return [window.rate for window in self.windows]
 
-    def ratios_to(self, other: "Row") -> list[float]:
+    def ratios_to(self, other: Row) -> list[float]:
         """Returns the ratio of the two throughputs in each round in which `other` finished a pair."""
         both = zip(self.windows, other.windows, strict=True)
         return [mine.rate / theirs.rate for mine, theirs in both if theirs.pairs]

@@ -188,7 +188,7 @@ class Rows:
     against: dict[str, str]
 
     @classmethod
-    def new(cls) -> "Rows":
+    def new(cls) -> Rows:
         return cls({}, {})
 
     def add(self, title: str, seconds: list[float], base: str | None = None) -> None:

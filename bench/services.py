@@ -54,7 +54,7 @@ class Service(ABC):
     def pids(self) -> Mapping[str, int]:
         """Returns the process IDs of the service's servers, by role."""
 
-    def placements(self) -> Sequence["Service"]:
+    def placements(self) -> Sequence[Service]:
         """Returns this service once for each way of placing its clients on its nodes. The fastest one is reported."""
         return [self]
 

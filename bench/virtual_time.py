@@ -35,7 +35,7 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     def __init__(self) -> None:
         super().__init__(_SELECTOR)
 
-    def run_in_executor[*Ts, T](self, executor: Any, func: "Callable[[*Ts], T]", *args: *Ts) -> "asyncio.Future[T]":
+    def run_in_executor[*Ts, T](self, executor: Any, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         """Calls the function at once."""
         future = self.create_future()
         future.set_result(func(*args))

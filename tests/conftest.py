@@ -88,7 +88,7 @@ class SkipGuard:
         if self.refused and session.exitstatus == pytest.ExitCode.OK:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
 
-    def pytest_terminal_summary(self, terminalreporter: "pytest.TerminalReporter") -> None:
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
         for nodeid in self.refused:
             terminalreporter.write_line(f"skipped, and not in {ALLOWED.name}: {nodeid}", red=True)
 

@@ -63,7 +63,7 @@ def navigation(page: str, text: str) -> str:
     return added
 
 
-def add_navigation(app: "Sphinx", page: str, text: list[str]) -> None:
+def add_navigation(app: Sphinx, page: str, text: list[str]) -> None:
     if page == root_doc:
         contents = ROOT / f"{CONTENTS}.md"
         app.env.note_dependency(contents)
@@ -74,7 +74,7 @@ def add_navigation(app: "Sphinx", page: str, text: list[str]) -> None:
         text[0] = f"---\norphan: true\n---\n{text[0]}"
 
 
-def setup(app: "Sphinx") -> None:
+def setup(app: Sphinx) -> None:
     app.add_lexer("crontab", TextLexer)
     app.add_lexer("haproxy", TextLexer)
     app.connect("source-read", add_navigation)

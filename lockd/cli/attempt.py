@@ -66,7 +66,7 @@ class Attempt:
         ticket: int | None,
         ttl: float,
         wait: float,
-        once: "RunSpec | None" = None,
+        once: RunSpec | None = None,
     ) -> None:
         self.wants, self.ticket, self.ttl, self.once = wants, ticket, ttl, once
         self.record: RunRecord | None = None
@@ -81,7 +81,7 @@ class Attempt:
     def names(self) -> tuple[str, ...]:
         return tuple(want.name for want in self.wants)
 
-    def new_lock(self, client: "LockdClient", *, auto_renew: bool = True, **options: Any) -> "Lock":
+    def new_lock(self, client: LockdClient, *, auto_renew: bool = True, **options: Any) -> Lock:
         """Creates the lock object for `acquire()`. The options are those of the client's `LockSpec`."""
         from lockd_client._holds.lock_items import lock_items
         from lockd_client._holds.lock_spec import LockSpec, checked_ticket
@@ -102,7 +102,7 @@ class Attempt:
             )
         return client._lock(spec, auto_renew=auto_renew)  # noqa: SLF001 - a spec has options that are not public
 
-    def acquire(self, client: "LockdClient", lock: "Lock") -> None:
+    def acquire(self, client: LockdClient, lock: Lock) -> None:
         """Tries to acquire the lock. While it waits, it shows the current holder if stderr is a terminal."""
         from lockd_client import AlreadyDone, AttemptsExhausted, DeadlockError, LockdError, LockLost, TooFewSlots
 
@@ -133,7 +133,7 @@ class Attempt:
             return  # The attempt has failed either way; only the details are missing.
         self.blockers = tuple(info for info in infos if not is_free(info))
 
-    def check_enclosing_runs(self, client: "LockdClient", outer: "Callable[[Sequence[Holder]], list[Holder]]") -> None:
+    def check_enclosing_runs(self, client: LockdClient, outer: Callable[[Sequence[Holder]], list[Holder]]) -> None:
         """Records a deadlock if the enclosing runs alone block this attempt. `outer` picks them from the holders."""
         blockers: list[Holder] = []
         for want in self.wants:
@@ -218,7 +218,7 @@ class Attempt:
         }
 
 
-def _describe_cycle(cycle: "Sequence[CycleLink]") -> tuple[str, ...]:
+def _describe_cycle(cycle: Sequence[CycleLink]) -> tuple[str, ...]:
     """Returns one line for each wait in a deadlock. The node hides the waits that the caller may not see."""
     lines = []
     for place, link in enumerate(cycle):
@@ -229,7 +229,7 @@ def _describe_cycle(cycle: "Sequence[CycleLink]") -> tuple[str, ...]:
     return tuple(lines) or ("the locks form a cycle",)
 
 
-def release_hint(holder: "Holder", command: str, reason: str = "") -> list[str]:
+def release_hint(holder: Holder, command: str, reason: str = "") -> list[str]:
     """Returns lines that suggest `unlock` or `thaw` for the user's own hold, and `break` otherwise."""
     name = holder.tree or holder.name
     if command == "unlock" and holder.owner == user_at_host():

@@ -57,7 +57,7 @@ class Cluster:
             variables["LOCKD_INSECURE"] = "1"
         return variables
 
-    def client(self) -> "LockdClient":
+    def client(self) -> LockdClient:
         """Creates a client, taking any missing options from the --cluster file. Exits if that file is invalid."""
         from lockd_client import LockdClient
 
@@ -76,7 +76,7 @@ class Cluster:
 
 
 @contextmanager
-def connected(cluster: Cluster) -> "Iterator[LockdClient]":
+def connected(cluster: Cluster) -> Iterator[LockdClient]:
     """Yields a client for the cluster. If the block raises a client error, the command exits with a matching code."""
     import_quickly("lockd_client.client")
     import lockd_client as client
@@ -91,7 +91,7 @@ def connected(cluster: Cluster) -> "Iterator[LockdClient]":
         _fail(error)
 
 
-def _fail(error: "LockdError") -> NoReturn:
+def _fail(error: LockdError) -> NoReturn:
     """Exits with the message and the exit code for an error of the client."""
     import lockd_client as client
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 _WITH_PID = re.compile(r"@.*:\d+$")
 
 
-def visible_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
+def visible_prefixes(client: LockdClient, prefix: str) -> tuple[str, ...]:
     """Narrows a prefix to the parts of it that the caller's access token may see.
 
     If the token covers the whole prefix, the result is just that prefix. Otherwise it is the token's own prefixes that
@@ -30,7 +30,7 @@ def visible_prefixes(client: "LockdClient", prefix: str) -> tuple[str, ...]:
     return tuple(outermost) or (prefix,)
 
 
-def visible_prefixes_with_note(client: "LockdClient", prefix: str) -> tuple[str, ...]:
+def visible_prefixes_with_note(client: LockdClient, prefix: str) -> tuple[str, ...]:
     """Returns `visible_prefixes()`, and prints a note on stderr if they cover less than the user asked for."""
     visible = visible_prefixes(client, prefix)
     if visible != (prefix,):

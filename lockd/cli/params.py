@@ -51,7 +51,7 @@ class Name(Text):
             exits.fail(f"{_label(param, ctx)} is empty{self.error_suffix}", exits.DATA)
         return super().convert(value, param, ctx)
 
-    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> candidates.Items:
         return candidates.names(ctx, param, incomplete)
 
 
@@ -84,7 +84,7 @@ class SlotOf(click.ParamType[tuple[str, int | None]]):
             self.fail(f"the number of slots in {value!r} must be between 1 and {SIZE_MAX}, as in copy=4", param, ctx)
         return NAME.convert(name, param, ctx), int(slots)
 
-    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> candidates.Items:
         return candidates.semaphores(ctx, param, incomplete)
 
 
@@ -99,7 +99,7 @@ class Signal(click.ParamType[signal.Signals]):
         except ValueError as error:
             self.fail(str(error), param, ctx)
 
-    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> candidates.Items:
         return candidates.signals(ctx, param, incomplete)
 
 
@@ -113,7 +113,7 @@ class SignalRecipients(click.Choice[str]):
 class Token(click.IntRange):
     """Parses a fencing token, and lets the shell complete it from the lock's current holders."""
 
-    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> "candidates.Items":
+    def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> candidates.Items:
         return candidates.tokens(ctx, param, incomplete)
 
 

@@ -33,7 +33,7 @@ wait_option = click.option(
 
 
 @contextmanager
-def noting_wait(hold: "Holder") -> Iterator[None]:
+def noting_wait(hold: Holder) -> Iterator[None]:
     """Says what the block is waiting for, unless the holder stops promptly."""
     timer = threading.Timer(NOTE_AFTER_S, print_stderr, [_describe_wait(hold)])
     timer.start()
@@ -51,7 +51,7 @@ def _is_news(record: logging.LogRecord) -> bool:
     return "stop_within" not in record.getMessage()
 
 
-def _describe_wait(hold: "Holder") -> str:
+def _describe_wait(hold: Holder) -> str:
     """Says what ends the wait for a holder that is told to stop, and how to skip that wait."""
     if hold.ttl:
         left = max(STOP_WAIT_MIN_S, hold.lease_remaining)
@@ -64,7 +64,7 @@ def _describe_wait(hold: "Holder") -> str:
     )
 
 
-def describe_stop(name: str, answer: "UnlockAnswer | CancelAnswer") -> str:
+def describe_stop(name: str, answer: UnlockAnswer | CancelAnswer) -> str:
     """Says whether a holder that was working under a broken lock has stopped."""
     if answer.confirmed:
         return f"The holder of {escaped(name)} confirmed that it has stopped."

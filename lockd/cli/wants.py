@@ -56,7 +56,7 @@ class Want(NamedTuple):
         """The mode that the hold has in a node's responses, where slots count as shared."""
         return SHARED if self.shared or self.take else "EXCLUSIVE"
 
-    def for_client(self) -> "tuple[str, bool] | Slots | Tree":
+    def for_client(self) -> tuple[str, bool] | Slots | Tree:
         """Returns the item for the client's `lock_all()` or `convert()`."""
         from lockd_client import Slots, Tree
 
@@ -64,20 +64,20 @@ class Want(NamedTuple):
             return Slots(self.name, self.slots, self.take)
         return Tree(self.name, self.shared) if self.tree else (self.name, self.shared)
 
-    def conflicts_with(self, holder: "Holder") -> bool:
+    def conflicts_with(self, holder: Holder) -> bool:
         """Returns whether a holder of the same name must release it first. A holder of other slots need not."""
         if self.take or holder.held_slots:
             return not (self.take and holder.held_slots)
         return not (self.shared and holder.mode == SHARED)
 
-    def blocked_by(self, holders: "list[Holder]", size: int) -> "list[Holder]":
+    def blocked_by(self, holders: list[Holder], size: int) -> list[Holder]:
         """Returns the holders that block this lock even if nobody else holds it. `size` is the admin's, or 0."""
         limit = min(filter(None, (self.slots, size)), default=0)
         held = sum(slot < limit for holder in holders for slot in holder.held_slots)
         lacks_slots = limit - held < self.take <= limit
         return [holder for holder in holders if lacks_slots or self.conflicts_with(holder)]
 
-    def fetch(self, client: "LockdClient", limit: int | None = 100, *, scanned: int | None = None) -> "LockInfo":
+    def fetch(self, client: LockdClient, limit: int | None = 100, *, scanned: int | None = None) -> LockInfo:
         """Fetches the state of the lock. For a tree lock, `holders` includes the conflicting holders beneath it.
 
         With `scanned`, only that many holds beneath a tree are examined, so its count can be too low.
@@ -116,7 +116,7 @@ def parse_wants(
     return tuple(wants)
 
 
-def describe_too_few_slots(client: "LockdClient", wants: tuple[Want, ...]) -> str:
+def describe_too_few_slots(client: LockdClient, wants: tuple[Want, ...]) -> str:
     """Returns the message for a request that was refused because a semaphore is too small or has no size."""
     for want in (each for each in wants if each.take):
         name, size = escaped(want.name), client.get(want.name, limit=1).size

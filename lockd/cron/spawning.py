@@ -88,7 +88,7 @@ class Spawner:
                 os._exit(0)
         theirs.close()
 
-    def spawn(self, request: Request, files: Files) -> "_ForkedProcess | subprocess.Popen[bytes]":
+    def spawn(self, request: Request, files: Files) -> _ForkedProcess | subprocess.Popen[bytes]:
         """Starts a run in a session of its own, so that Ctrl-C does not reach it. It may block, and raises OSError."""
         if self._server and not self.has_lost_server:
             ours, theirs = socket.socketpair()

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from lockd_client import Status
 
 
-def refused_commands(statuses: Sequence["Status"]) -> Iterator[tuple[str, str]]:
+def refused_commands(statuses: Sequence[Status]) -> Iterator[tuple[str, str]]:
     """Yields the problem and its fix, for each node and each cause of a recent refusal."""
     for status in statuses:
         for cause in Cause:

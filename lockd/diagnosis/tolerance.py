@@ -29,7 +29,7 @@ class Tolerance:
     """How many more nodes may fail, whichever they are, without the loss of the quorum."""
 
 
-def tolerance(statuses: Sequence["Status"]) -> Tolerance:
+def tolerance(statuses: Sequence[Status]) -> Tolerance:
     """Returns the tolerance of the cluster. The leader's status decides who votes, and otherwise those of members."""
     leaders = sorted((status for status in statuses if status.role == "leader"), key=lambda status: status.term)
     joined = [status for status in statuses if status.role != "joining"]
@@ -45,14 +45,14 @@ def tolerance(statuses: Sequence["Status"]) -> Tolerance:
     return Tolerance(voters, up, dict(sorted(uncounted.items())), _failures(counted, voters, joined))
 
 
-def voters_of(status: "Status") -> set[int]:
+def voters_of(status: Status) -> set[int]:
     """Returns the voters according to one node. A new node reports only its peers."""
     if status.members:
         return {member.node_id for member in status.members if member.part == "votes"}
     return {status.node_id, *(peer.node_id for peer in status.peers)}
 
 
-def behind(status: "Status") -> set[int]:
+def behind(status: Status) -> set[int]:
     """Returns the members that do not keep up with the leader, as far as one node knows."""
     found = {member.node_id for member in status.members if member.behind}
     if status.role == "leader":  # A voter that was just added is not reported as behind yet.
@@ -61,7 +61,7 @@ def behind(status: "Status") -> set[int]:
     return found
 
 
-def _failures(counted: frozenset[int], voters: frozenset[int], statuses: Sequence["Status"]) -> int:
+def _failures(counted: frozenset[int], voters: frozenset[int], statuses: Sequence[Status]) -> int:
     """Returns how many of the counted voters may fail, so that one of the rest can always reach a quorum."""
     views = {status.node_id: voters_of(status) for status in statuses}
     cut = {frozenset((each.node_id, peer.node_id)) for each in statuses for peer in each.peers if not peer.connected}

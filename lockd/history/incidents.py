@@ -132,7 +132,7 @@ class Incidents:
         self.sizes[incident] += size
         self._harms[incident] = min(FOREVER, self._harms[incident] + harm)
 
-    def fit(self, space: int, parts: list[str]) -> Generator[None, None, "array[int]"]:
+    def fit(self, space: int, parts: list[str]) -> Generator[None, None, array[int]]:
         """Returns how many bytes of each incident to keep so that they fit in `space`. `parts` has the part of each.
 
         Half of the space is reserved for the parts in fair shares, and the rest is common. Incidents take their room

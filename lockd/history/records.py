@@ -170,7 +170,7 @@ class Block(Struct, array_like=True, gc=False):
         """The prefix of the keys of all blocks with the same part and minute."""
         return number_key(part_key(BLOCKS, self.part), self.until_ms // MINUTE_MS)
 
-    def added_to(self, total: "Block | None") -> "Block":
+    def added_to(self, total: Block | None) -> Block:
         """Returns the total of this block and another, without rows."""
         both = (self, total) if total else (self,)
         return Block(
@@ -243,7 +243,7 @@ class Head(NamedTuple):
         return _HEAD.pack(*self)
 
     @classmethod
-    def decoded(cls, data: bytes) -> "Head":
+    def decoded(cls, data: bytes) -> Head:
         """Decodes a stored head. Raises struct.error if it has the wrong size."""
         return cls(*_HEAD.unpack(data))
 
@@ -265,7 +265,7 @@ class Cursor(NamedTuple):
         return _LAST - self.number
 
     @classmethod
-    def of_key(cls, key: bytes) -> "Cursor":
+    def of_key(cls, key: bytes) -> Cursor:
         return cls(key[len(ROWS) : -9].decode(), _NUMBER.unpack(key[-8:])[0])
 
 

@@ -67,7 +67,7 @@ class Summary(Struct, array_like=True):
     other_starts: set[str] = field(default_factory=set)
     """Every name in the empty part starts with one of these, so what that part lacks does not concern other names."""
 
-    def copy(self) -> "Summary":
+    def copy(self) -> Summary:
         return decode_summary(encode(self))
 
     @property

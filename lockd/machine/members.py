@@ -73,7 +73,7 @@ class Configuration(Struct, frozen=True):
     """True if the members come from the replicated table, and False if they are still the founders."""
 
     @classmethod
-    def of(cls, state: State, founders: frozenset[int]) -> "Configuration":
+    def of(cls, state: State, founders: frozenset[int]) -> Configuration:
         """Reads the configuration from the state. If the state has no table of members yet, `founders`
         are the voters.
         """

@@ -173,7 +173,7 @@ def _pass_trees(
     return request
 
 
-def _resolve(graph: "WaitGraph", request: Waiter, verdict: Verdict, *, may_wait: bool) -> None:
+def _resolve(graph: WaitGraph, request: Waiter, verdict: Verdict, *, may_wait: bool) -> None:
     if graph.waits_for_itself(request):
         graph.let_pass(request.key, verdict.passes, others=may_wait)
         if may_wait:

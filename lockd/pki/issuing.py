@@ -24,11 +24,11 @@ class PairPaths:
     key: Path
 
     @classmethod
-    def named(cls, folder: Path, name: str) -> "PairPaths":
+    def named(cls, folder: Path, name: str) -> PairPaths:
         return cls(folder / f"{name}.crt", folder / f"{name}.key")
 
     @classmethod
-    def of_ca(cls, cert: Path) -> "PairPaths":
+    def of_ca(cls, cert: Path) -> PairPaths:
         """Returns the paths of a CA, whose key is next to its certificate with the suffix `.key`.
 
         Raises CannotIssue if the certificate's own name ends in `.key`.

@@ -98,7 +98,7 @@ class Ticker:
         self.is_requested |= self._gather_left > 0
         return self._gather_left > 0
 
-    def wait(self, loop: asyncio.AbstractEventLoop) -> "asyncio.Future[None]":
+    def wait(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[None]:
         """Returns a future that completes when the next iteration is requested."""
         self._wakeup = loop.create_future()
         return self._wakeup

@@ -60,7 +60,7 @@ class Operation:
     """An operator or function with its operands. `call` is a Redis command, and `ok` reads that field of a reply."""
 
     name: str
-    operands: "tuple[Expression, ...]"
+    operands: tuple[Expression, ...]
 
 
 Expression = Constant | Variable | Argument | Operation
@@ -76,8 +76,8 @@ class Assignment:
 @dataclass(frozen=True, slots=True)
 class If:
     condition: Expression
-    then: "Block"
-    otherwise: "Block"
+    then: Block
+    otherwise: Block
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,7 +57,7 @@ class Proposer:
             self._admission.abandon(pending, withdraws=False)
             raise
 
-    def _submit(self, pending: Pending) -> "asyncio.Future[o.Outcome]":
+    def _submit(self, pending: Pending) -> asyncio.Future[o.Outcome]:
         answered: asyncio.Future[o.Outcome] = asyncio.get_running_loop().create_future()
 
         def on_answers(answers: Sequence[tuple[Pending, Answer]]) -> None:

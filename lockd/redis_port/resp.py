@@ -28,7 +28,7 @@ class Status(NamedTuple):
 class Pushes(NamedTuple):
     """A series of out-of-band messages that together answer one command."""
 
-    messages: "list[list[Reply]]"
+    messages: list[list[Reply]]
 
 
 Reply = None | int | bytes | str | Status | Pushes | RedisError | list["Reply"] | dict[str, "Reply"]

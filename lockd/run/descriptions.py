@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from lockd_client import Asked, Intervention, RunRecord
 
 
-def state_of(record: "RunRecord") -> str:
+def state_of(record: RunRecord) -> str:
     if record.succeeded:
         return "succeeded"
     if record.cancelled:
@@ -25,7 +25,7 @@ def signal_name(number: int) -> str:
     return next((each.name for each in signal.Signals if each == number), f"signal {number}")
 
 
-def describe_failure(record: "RunRecord") -> str:
+def describe_failure(record: RunRecord) -> str:
     """Returns why the last attempt failed, such as `exit code 3`, or an empty string if that is not known."""
     if record.cancelled or record.paused:
         return _describe_intervention(record)
@@ -44,28 +44,28 @@ def describe_failure(record: "RunRecord") -> str:
     return descriptions[record.failure]
 
 
-def describe_pause(pause: "Intervention") -> str:
+def describe_pause(pause: Intervention) -> str:
     """Returns text such as `paused until 2026-03-29 06:00:00 by ann@desk: repairs`."""
     return f"paused until {timestamp(int(1000 * (pause.until or 0)))} {_who_and_why(pause)}"
 
 
-def _describe_intervention(record: "RunRecord") -> str:
+def _describe_intervention(record: RunRecord) -> str:
     if cancelled := record.cancelled:
         return f"cancelled at {timestamp(int(1000 * cancelled.since))} {_who_and_why(cancelled)}"
     assert record.paused is not None
     return describe_pause(record.paused)
 
 
-def _who_and_why(intervention: "Intervention") -> str:
+def _who_and_why(intervention: Intervention) -> str:
     return escaped(f"by {actor(intervention.by, intervention.by_identity) or 'an admin'}: {intervention.reason}")
 
 
-def time_of(record: "RunRecord") -> str:
+def time_of(record: RunRecord) -> str:
     """Returns the local time at which the last attempt ended or, if it is running, began."""
     return timestamp(int(1000 * (record.ended or record.began)))
 
 
-def describe_attempt(record: "RunRecord") -> str:
+def describe_attempt(record: RunRecord) -> str:
     """Returns text such as `attempt 2 by ann@web1:7 succeeded at 2026-03-29 04:10:07`."""
     if record.cancelled or record.paused:
         return _describe_intervention(record)
@@ -74,11 +74,11 @@ def describe_attempt(record: "RunRecord") -> str:
     return f"attempt {record.attempts} by {escaped(record.owner) or 'an unnamed owner'} {state} {time_of(record)}{why}"
 
 
-def describe_work(record: "RunRecord") -> str:
+def describe_work(record: RunRecord) -> str:
     return f"{escaped(record.name)} ({'period' if record.every or record.schedule else 'key'} {escaped(record.key)})"
 
 
-def describe_asker(asked: "Asked") -> str:
+def describe_asker(asked: Asked) -> str:
     """Says who asked for a lock and why, as in `ann@web1 (deploy at 14:00)`."""
     details = [f"identity {asked.by_identity}" if asked.by_identity else "", asked.reason]
     known = ", ".join(filter(None, details))

@@ -78,7 +78,7 @@ class Execution:
             self._messages.close()
 
     @contextmanager
-    def guarding(self, client: "LockdClient", lock: "Lock") -> Iterator[None]:
+    def guarding(self, client: LockdClient, lock: Lock) -> Iterator[None]:
         """Prepares to run under this lock. If the block raises, it ends the command and releases the lock."""
         options = self._options
         self._client, self._lock = client, lock
@@ -287,7 +287,7 @@ class Execution:
             self._messages.say("\n".join(f"lockd: {note}" for note in notes))
 
 
-def _environment(lock: "Lock") -> dict[str, str]:
+def _environment(lock: Lock) -> dict[str, str]:
     """Returns the variables that tell the command what it holds. Each lock or semaphore has one line."""
     names, held = [name for name, _ in lock.names], lock.held_slots
     if lock.key:  # A run that may overlap also holds a lock for its key, which is no concern of the command.

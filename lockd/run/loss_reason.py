@@ -27,13 +27,13 @@ class Ending(NamedTuple):
     """Whether someone else ended the hold, so that the client has nothing to add."""
 
 
-def describe_lease(lock: "Lock", token: int, *, only_errors: bool = False) -> str:
+def describe_lease(lock: Lock, token: int, *, only_errors: bool = False) -> str:
     """Returns the client's sentences on why a hold is lost or is running out, or an empty string if it is neither."""
     loss = lock._holding.explain_trouble(token)  # noqa: SLF001 - the public client explains only a finished loss
     return escaped(str(replace(loss, advice="", facts="" if only_errors else loss.facts))).removesuffix(".")
 
 
-def describe_loss(client: "LockdClient", names: Sequence[str], token: int, *, may_remain: bool = False) -> Ending:
+def describe_loss(client: LockdClient, names: Sequence[str], token: int, *, may_remain: bool = False) -> Ending:
     """Describes how a hold ended, such as `the lock a was broken by ann@web1:7 5.0s ago: host is down`.
 
     If the reason cannot be found in time, the description is just `the lock a was lost`. Pass `may_remain` if the
@@ -65,12 +65,12 @@ def describe_loss(client: "LockdClient", names: Sequence[str], token: int, *, ma
         return unknown
 
 
-def _find_breaker(client: "LockdClient", name: str, token: int) -> str:
+def _find_breaker(client: LockdClient, name: str, token: int) -> str:
     stops = (holder.stopping for holder in client.holders(name) if holder.token == token)
     return next((describe_asker(stop) for stop in stops if stop), "")
 
 
-def _find_end(client: "LockdClient", name: str, token: int) -> Ending:
+def _find_end(client: LockdClient, name: str, token: int) -> Ending:
     from lockd_client import Compacted, EventKind
 
     status = client.status()
@@ -85,7 +85,7 @@ def _find_end(client: "LockdClient", name: str, token: int) -> Ending:
     return Ending("lost")
 
 
-def _describe_event(event: "Event", ago: float) -> str:
+def _describe_event(event: Event, ago: float) -> str:
     when = f" {duration(ago)} ago" if ago >= 1 else ""
     if event.kind == "EXPIRED":
         return f"lost{when}: it was not renewed in time"

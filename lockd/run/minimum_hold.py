@@ -19,8 +19,8 @@ class MinimumHold:
     provided that the lease does not outlast the minimum.
     """
 
-    client: "LockdClient"
-    lock: "Lock"
+    client: LockdClient
+    lock: Lock
     seconds: float
     signals: Signals
     console: Console

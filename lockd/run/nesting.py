@@ -44,7 +44,7 @@ class Nesting:
         """Whether an enclosing run is another agent, so that the cluster cannot tell that it waits for this run."""
         return any(agent != self.agent for agent, _ in self._outer_holds)
 
-    def outer_holders(self, holders: "Iterable[Holder]") -> "list[Holder]":
+    def outer_holders(self, holders: Iterable[Holder]) -> list[Holder]:
         """Returns those of the holders that are enclosing runs."""
         return [holder for holder in holders if (holder.agent, holder.token) in self._outer_holds]
 

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 class Notices:
     """Tracks the signals that the command should get because its lock is wanted. Each is sent at most once."""
 
-    def __init__(self, lock: "Lock", when_wanted: signal.Signals | None, when_asked: signal.Signals | None) -> None:
+    def __init__(self, lock: Lock, when_wanted: signal.Signals | None, when_asked: signal.Signals | None) -> None:
         self._lock = lock
         self._when_wanted, self._when_asked = when_wanted, when_asked
         self._is_wanted = False

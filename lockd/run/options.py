@@ -137,7 +137,7 @@ class RunOptions:
         if self.no_wait and self.wait not in (None, math.inf):
             raise ConflictingOptions("--no-wait and --wait cannot be combined")
 
-    def _checked_record(self) -> "RunSpec | None":
+    def _checked_record(self) -> RunSpec | None:
         arguments = self.record_arguments
         if arguments is None:
             return None
@@ -157,7 +157,7 @@ def option_name(field: str) -> str:
     return "--" + field.replace("_", "-")
 
 
-def split_error(error: "InvalidArgument") -> tuple[str, str]:
+def split_error(error: InvalidArgument) -> tuple[str, str]:
     """Returns the argument that the client has refused, and the rest of its message, which begins with that name."""
     argument, _, problem = str(error).partition(" ")
     return argument, problem

@@ -144,7 +144,7 @@ class Outcome(NamedTuple):
 class Failure(NamedTuple):
     """Says why a run has failed, for its record."""
 
-    cause: "FailureCause"
+    cause: FailureCause
     code: int = 0
     has_had_turn: bool = False
     """False if the work was cut off because its supervisor was lost or told to stop."""

@@ -225,7 +225,7 @@ class NodeThread:
                 for proxy in self._proxies:
                     await proxy.close()
 
-    async def _become_leader(self, running: "asyncio.Task[None]") -> None:
+    async def _become_leader(self, running: asyncio.Task[None]) -> None:
         """Advances the clock in small steps until the node has elected itself."""
         while not (self._node.port and self._node.replica.reaches_leader):
             if running.done():

@@ -27,7 +27,7 @@ class ServiceCredentials:
     token_file: str = ""
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> "ServiceCredentials":
+    def of(cls, values: Mapping[str, Any]) -> ServiceCredentials:
         """Reads and validates the settings. Raises BadSetting."""
         cacert, token_file = get_file(values, "services_cacert"), get_file(values, "event_token_file")
         return cls(lockd=LockdSettings.of(values), cacert=cacert, token_file=token_file)

@@ -220,7 +220,7 @@ class LockdSettings:
         return LockdClient(**self.client_kwargs())
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> "LockdSettings":
+    def of(cls, values: Mapping[str, Any]) -> LockdSettings:
         """Reads the lockd_* settings. Raises BadSetting."""
         paths = {name: get_text(values, f"lockd_{name}") or None for name in ("cacert", "cert", "key", "token_file")}
         return cls(endpoints=get_list(values, "lockd_endpoints") or None, **paths)
@@ -239,7 +239,7 @@ class SmtpSettings:
     password_file: str = ""
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> "SmtpSettings":
+    def of(cls, values: Mapping[str, Any]) -> SmtpSettings:
         """Reads and validates the smtp_* settings. Raises BadSetting."""
         security = get_text(values, "smtp_security").lower()
         cacert, user, password_file = (get_text(values, f"smtp_{name}") for name in ("cacert", "user", "password_file"))
@@ -275,7 +275,7 @@ class CommonSettings:
     lockd_console: str = ""
 
     @classmethod
-    def of(cls, values: Mapping[str, Any], folder: Path) -> "CommonSettings":
+    def of(cls, values: Mapping[str, Any], folder: Path) -> CommonSettings:
         """Reads and validates the settings.
 
         `folder` holds the job database unless jobs_uri is set. Raises BadSetting.

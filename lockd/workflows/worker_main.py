@@ -22,7 +22,7 @@ _POLL_S = 0.1
 
 def workers_of_service(
     jobs: Jobs, workflow: Workflow, common: CommonSettings, reports: Reports
-) -> "WorkerPool | BrokerNotifier":
+) -> WorkerPool | BrokerNotifier:
     """Returns the component that gets a service's jobs run: a BrokerNotifier if there is a broker, or else a pool.
 
     It has not been started. Both types have start(), stop(timeout) and `problem`.

@@ -43,7 +43,7 @@ class Shell:
             (programs / name).chmod(0o755)
         self._started: list[subprocess.Popen[str]] = []
 
-    def start(self, script: str) -> "subprocess.Popen[str]":
+    def start(self, script: str) -> subprocess.Popen[str]:
         """Starts a script in a process group of its own, like a job of an interactive shell."""
         process = subprocess.Popen(
             ["sh", "-c", script],
@@ -68,7 +68,7 @@ class Shell:
                     os.killpg(process.pid, signal.SIGKILL)
 
 
-def finish(process: "subprocess.Popen[str]") -> tuple[int, str, str]:
+def finish(process: subprocess.Popen[str]) -> tuple[int, str, str]:
     """Waits for a script, and returns its exit code, stdout and stderr."""
     stdout, stderr = process.communicate(timeout=TIMEOUT_S)
     return process.returncode, stdout, stderr

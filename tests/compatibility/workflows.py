@@ -164,7 +164,7 @@ def services(
         yield HandoverClient(handover), EventClient(event)
 
 
-def _wait_until_ready(process: "subprocess.Popen[bytes]", port: int, log: Path) -> None:
+def _wait_until_ready(process: subprocess.Popen[bytes], port: int, log: Path) -> None:
     def is_ready() -> bool:
         assert process.poll() is None, log.read_text()
         try:

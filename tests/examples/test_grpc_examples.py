@@ -58,7 +58,7 @@ class Workers:
         self.environment = {**environment, **unreachable_proxy()}
         self.processes: list[subprocess.Popen[str]] = []
 
-    def start(self, language: str, name: str, steps: int) -> "subprocess.Popen[str]":
+    def start(self, language: str, name: str, steps: int) -> subprocess.Popen[str]:
         command = [*PROGRAMS[language], self.addresses, name, str(steps)]
         with (self._cluster.folder / f"{name}.steps").open("a") as output:
             process = subprocess.Popen(command, stdout=output, stderr=subprocess.PIPE, text=True, env=self.environment)

@@ -91,7 +91,7 @@ class Connection:
         self.channel = grpc.secure_channel(cluster.nodes[id].endpoint, credentials, options=OPTIONS)
         self._metadata = tuple(("authorization", header) for header in headers)
 
-    def __enter__(self) -> "Connection":
+    def __enter__(self) -> Connection:
         return self
 
     def __exit__(self, *_: object) -> None:

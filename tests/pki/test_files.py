@@ -35,13 +35,13 @@ class Files:
     def paths(self) -> tuple[Path, Path, Path]:
         return self.folder / "ca.crt", self.folder / "node.crt", self.folder / "node.key"
 
-    def write(self, ca: bytes, cert: bytes, key: bytes) -> "Files":
+    def write(self, ca: bytes, cert: bytes, key: bytes) -> Files:
         for path, content in zip(self.paths, (ca, cert, key), strict=True):
             path.write_bytes(content)
         self.paths[2].chmod(0o600)
         return self
 
-    def of(self, ca: Forged, node: Forged) -> "Files":
+    def of(self, ca: Forged, node: Forged) -> Files:
         return self.write(ca.cert, node.cert, node.key)
 
     def read(self, host: str = "127.0.0.1", id: int = 1, **how: Any) -> Material:

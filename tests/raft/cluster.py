@@ -95,7 +95,7 @@ class Watched(OpenReplica):
 class Member:
     """A simulated node, whose disk outlives its processes. It also implements its own end of the link."""
 
-    def __init__(self, cluster: "Cluster", id: int) -> None:
+    def __init__(self, cluster: Cluster, id: int) -> None:
         self.cluster, self.id = cluster, id
         self.disk = Disk()
         self.process = Process(cluster.world, f"node{id}")
@@ -151,7 +151,7 @@ class Member:
     def lose_disk(self) -> None:
         self.disk = Disk()
 
-    def propose(self, make: Callable[[c.CallId], c.Command], timeout_s: float = 5.0) -> "Proposal":
+    def propose(self, make: Callable[[c.CallId], c.Command], timeout_s: float = 5.0) -> Proposal:
         proposal = Proposal()
         self.process.call(lambda: self.process.start(proposal.run(self.replica, make, timeout_s)))
         return proposal

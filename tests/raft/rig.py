@@ -85,7 +85,7 @@ class _PlainTransport(Transport):  # type: ignore[misc]  # pysyncobj has no type
         return True
 
 
-running: list["Plain"] = []
+running: list[Plain] = []
 """The plain nodes that have open files. conftest.py destroys them after each test."""
 
 

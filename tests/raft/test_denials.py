@@ -35,7 +35,7 @@ def court(cluster: Cluster) -> FakeAuthorizer:
     return FakeAuthorizer(cluster)
 
 
-def open_session(member: Member) -> "asyncio.Task[Any]":
+def open_session(member: Member) -> asyncio.Task[Any]:
     request = c.Request(c.Key("eve", c.FREE_ID + b"session"), b"asked", 240_000)
     ask = c.OpenSession(call=member.replica.calls.new_call(), request=request, ttl_ms=60_000)
     return member.process.start(member.replica.calls.propose(ask, None, "token:1"))
@@ -48,11 +48,11 @@ def asking(member: Member, number: int, wait_ms: int = 0, session: int = 0) -> c
     return c.Acquire(call=call, request=request, wants=wants, wait_ms=wait_ms, session=session)
 
 
-def start(member: Member, number: int, wait_ms: int = 0) -> "asyncio.Task[Any]":
+def start(member: Member, number: int, wait_ms: int = 0) -> asyncio.Task[Any]:
     return member.process.start(member.replica.calls.propose(asking(member, number, wait_ms), None, "token:1"))
 
 
-def ended(cluster: Cluster, task: "asyncio.Task[Any]") -> Any:
+def ended(cluster: Cluster, task: asyncio.Task[Any]) -> Any:
     cluster.until(task.done)
     return task.result()
 

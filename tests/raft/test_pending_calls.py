@@ -23,7 +23,7 @@ def asking(calls: PendingCalls, number: int, wait_ms: int = 0) -> c.Acquire:
     return c.Acquire(call=calls.new_call(), request=request, wants=wants, wait_ms=wait_ms)
 
 
-def start(member: Member, number: int, wait_ms: int = 0) -> "asyncio.Task[Any]":
+def start(member: Member, number: int, wait_ms: int = 0) -> asyncio.Task[Any]:
     """Starts a call that has no timeout."""
     calls = member.replica.calls
     return member.process.start(calls.propose(asking(calls, number, wait_ms), None))

@@ -286,7 +286,7 @@ class FakeHold:
 class SimulatedSignals(Signals):
     """Handles signals as `Signals` does, but neither sleeps, stops nor sets an alarm in real time."""
 
-    run: "SimulatedRun"
+    run: SimulatedRun
 
     def sleep(self, seconds):
         self.run.timeline.sleep(seconds)

@@ -22,7 +22,7 @@ release["upload"]("echo", sys.argv[1], release["publishable_commit"]())
 DISTRIBUTIONS = ("lockd-1-any.whl", "lockd-1.tar.gz", "lockd_client-1-any.whl", "lockd_client-1.tar.gz")
 
 
-def run(checkout: Path, *command: str) -> "subprocess.CompletedProcess[str]":
+def run(checkout: Path, *command: str) -> subprocess.CompletedProcess[str]:
     environment = {"PATH": os.environ["PATH"], "PIP_NO_INDEX": "1"}
     return subprocess.run(command, cwd=checkout, env=environment, capture_output=True, text=True)
 

@@ -32,7 +32,7 @@ async def refused(node: Node, method: str, secret: str = "", **fields: Any) -> R
 WAIT_MS = 60_000
 
 
-async def waiting(node: Node, name: str, count: int, **fields: Any) -> "asyncio.Task[Any]":
+async def waiting(node: Node, name: str, count: int, **fields: Any) -> asyncio.Task[Any]:
     """Starts a request that waits for a lock, and returns once the queue has the expected length."""
     task = asyncio.ensure_future(node.lock(name, wait_ms=WAIT_MS, **fields))
     await node.waiters(name, count)

@@ -122,7 +122,7 @@ async def test_lock_on_a_parent_prefix_does_not_leak_names_outside_the_callers_a
         watch = StreamClient(node.locks.Watch(pb.WatchRequest(prefix="db/team/"), metadata=bearer(TEAM)))
         await watch.read()
 
-        async def waiting(**fields: Any) -> "asyncio.Future[Any]":
+        async def waiting(**fields: Any) -> asyncio.Future[Any]:
             before = len(node.replica.state.waiters)
             call = asyncio.ensure_future(ask(node, "Lock", OPS, wait_ms=-1, **fields))
             await async_eventually(lambda: len(node.replica.state.waiters) > before)

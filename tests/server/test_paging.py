@@ -34,13 +34,13 @@ async def listed(node: Node, method: str = "List", limit: int = 1000, **fields: 
             return
 
 
-async def wait_for(node: Node, name: str, count: int, metadata: dict[str, str] = LARGE) -> list["asyncio.Task[Any]"]:
+async def wait_for(node: Node, name: str, count: int, metadata: dict[str, str] = LARGE) -> list[asyncio.Task[Any]]:
     waiting = [asyncio.ensure_future(node.lock(name, wait_ms=-1, metadata=metadata)) for _ in range(count)]
     await node.waiters(name, count)
     return waiting
 
 
-async def leave(waiting: list["asyncio.Task[Any]"]) -> None:
+async def leave(waiting: list[asyncio.Task[Any]]) -> None:
     for task in waiting:
         task.cancel()
     await asyncio.gather(*waiting, return_exceptions=True)

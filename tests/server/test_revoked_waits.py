@@ -20,7 +20,7 @@ def long_time_to_reconnect(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("lockd.raft.withdrawals.RECONNECT_WITHIN_S", 3600)
 
 
-async def wait_for(node: Node, name: str, secret: str = OLD, **fields: Any) -> "asyncio.Task[Any]":
+async def wait_for(node: Node, name: str, secret: str = OLD, **fields: Any) -> asyncio.Task[Any]:
     waiting = asyncio.ensure_future(ask(node, secret, "Lock", name=name, wait_ms=-1, **fields))
 
     def has_parked() -> bool:
@@ -35,7 +35,7 @@ async def held(node: Node, *names: str) -> list[int]:
     return [(await ask(node, ADMIN, "Lock", name=name)).token for name in names]
 
 
-async def ends(waiting: "asyncio.Task[Any]") -> None:
+async def ends(waiting: asyncio.Task[Any]) -> None:
     with pytest.raises(Refusal, match="UNAUTHENTICATED: the access token was revoked"):
         await asyncio.wait_for(waiting, TIMEOUT_S)
 

@@ -375,7 +375,7 @@ def test_message_with_many_operations_yields_to_the_event_loop():
         replica = SimpleNamespace(calls=SimpleNamespace(new_call=None), has_slow_disk=False, leader=1, state=State())
 
         @property
-        def caller_limits(self) -> "Roomy":
+        def caller_limits(self) -> Roomy:
             return self
 
         def capacity(self, key: str, *, has_priority: bool = False) -> int:

@@ -44,7 +44,7 @@ class Server:
         await asyncio.Event().wait()
 
     @asynccontextmanager
-    async def guest(self, certificate: Pair) -> AsyncIterator["Guest"]:
+    async def guest(self, certificate: Pair) -> AsyncIterator[Guest]:
         credentials = grpc.ssl_channel_credentials(OLD.cert, certificate.key, certificate.cert)
         options = [("grpc.use_local_subchannel_pool", 1)]
         async with grpc.aio.secure_channel(f"127.0.0.1:{self.port}", credentials, options) as channel:

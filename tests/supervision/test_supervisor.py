@@ -33,12 +33,12 @@ def worker(sh: Shell) -> Iterator[Callable[[], psutil.Process]]:
     (sh.folder / "end").touch()
 
 
-def watchdog_of(run: "subprocess.Popen[str]") -> psutil.Process:
+def watchdog_of(run: subprocess.Popen[str]) -> psutil.Process:
     (found,) = eventually(lambda: [each for each in psutil.Process(run.pid).children() if "watchdog" in each.name()])
     return found
 
 
-def terminated_with_work_in_another_session(sh: Shell, worker) -> tuple["subprocess.Popen[str]", psutil.Process]:
+def terminated_with_work_in_another_session(sh: Shell, worker) -> tuple[subprocess.Popen[str], psutil.Process]:
     """Sends SIGTERM to a run whose command then dies like su(1), and waits until the run has noticed the orphan."""
     process, work = sh.start(f"exec lockd run a -- setsid --wait {WORK} 2> stderr"), worker()
     process.terminate()

@@ -38,7 +38,7 @@ def pytest_testnodedown(node: Any) -> None:
     _left_out.update(getattr(node, "workeroutput", {}).get("left_out", {}))
 
 
-def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     terminalreporter.section(f"{sum(_left_out.values())} tests are left to .ci/run --all", sep="-")
     for reason, count in sorted(_left_out.items()):
         terminalreporter.write_line(f"{count:5} {reason}")

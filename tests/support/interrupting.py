@@ -47,7 +47,7 @@ class Tracing:
         self.where: list[str] = []
         """The names of the functions on the stack at the time of the interrupt, innermost first."""
 
-    def __enter__(self) -> "Tracing":
+    def __enter__(self) -> Tracing:
         self._previous = sys.gettrace()  # This is coverage's tracer under `make coverage`.
         sys.settrace(self._trace)
         return self

@@ -91,12 +91,12 @@ class Node:
 
         return await async_eventually(has_waiters)
 
-    def stream(self, *operations: pb.Operation) -> "StreamClient":
+    def stream(self, *operations: pb.Operation) -> StreamClient:
         talk = StreamClient(self.locks.Stream())
         talk.first = operations
         return talk
 
-    def watch(self, prefix: str = "", from_revision: int = 0) -> "StreamClient":
+    def watch(self, prefix: str = "", from_revision: int = 0) -> StreamClient:
         return StreamClient(self.locks.Watch(pb.WatchRequest(prefix=prefix, from_revision=from_revision)))
 
 
@@ -109,7 +109,7 @@ class StreamClient:
         self._results: list[pb.Result] = []
         self.leader_address = ""
 
-    async def __aenter__(self) -> "StreamClient":
+    async def __aenter__(self) -> StreamClient:
         if self.first:
             await self.send(*self.first)
         return self

@@ -18,7 +18,7 @@ def serving(
     *,
     ended_by: signal.Signals = signal.SIGKILL,
     **options: Any,
-) -> Iterator["subprocess.Popen[bytes]"]:
+) -> Iterator[subprocess.Popen[bytes]]:
     """Runs a server in `folder`, and yields its process once `answers` returns true.
 
     At the end the server gets the signal `ended_by`, which should stop it at once, since its data is discarded.
@@ -47,7 +47,7 @@ def serving(
         _stop(process, ended_by)
 
 
-def _stop(process: "subprocess.Popen[bytes]", number: signal.Signals) -> None:
+def _stop(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
     """Repeats the signal until the server exits. uWSGI, for one, ignores it until it has started its last worker."""
     try:
         for _ in range(round(TIMEOUT_S)):

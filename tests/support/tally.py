@@ -79,7 +79,7 @@ class Tally:
     """How long the slowest call took, including its retries."""
 
     @classmethod
-    def from_json(cls, fields: dict[str, Any]) -> "Tally":
+    def from_json(cls, fields: dict[str, Any]) -> Tally:
         """Rebuilds a tally that another process encoded with `dataclasses.asdict`."""
         tally = cls(**fields)
         tally.holds = [Hold(**each) for each in fields["holds"]]
@@ -92,7 +92,7 @@ class Tally:
     def retries(self) -> int:
         return self.unknown + self.unavailable + self.withdrawn
 
-    def add(self, other: "Tally") -> None:
+    def add(self, other: Tally) -> None:
         self.holds += other.holds
         self.notices += other.notices
         self.attempts += other.attempts
@@ -100,7 +100,7 @@ class Tally:
         self.failed += other.failed
         self.add_counts(other)
 
-    def add_counts(self, other: "Tally") -> None:
+    def add_counts(self, other: Tally) -> None:
         for name in ("tolerated", "refusals", "calls", "unknown", "unavailable", "withdrawn"):
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.longest_s = max(self.longest_s, other.longest_s)

@@ -111,7 +111,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 _start_program = subprocess.Popen.__init__
 
 
-def _start_basic_program(process: "subprocess.Popen[Any]", args: Any, *rest: Any, **options: Any) -> None:
+def _start_basic_program(process: subprocess.Popen[Any], args: Any, *rest: Any, **options: Any) -> None:
     first = "sh" if options.get("shell") else args[0] if isinstance(args, list | tuple) else args
     program = os.path.basename(os.fsdecode(first))
     if not program.startswith(BASIC_PROGRAMS):

@@ -26,7 +26,7 @@ class Server:
     """A running server. `data` is its data directory as other processes can reach it."""
 
     address: Address
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
     data: Path
 
     def fill(self, *, leave: int) -> None:

@@ -56,7 +56,7 @@ def ask_command(
         exits.fail(f"token {token} does not hold {what}" if token else f"nobody holds {what}", exits.ANSWER_IS_NO)
 
 
-def _holders(client: "LockdClient", name: str, token: int | None, *, tree: bool) -> "list[Holder]":
+def _holders(client: LockdClient, name: str, token: int | None, *, tree: bool) -> list[Holder]:
     from lockd_client import _operator
 
     if tree:
@@ -68,8 +68,8 @@ def _holders(client: "LockdClient", name: str, token: int | None, *, tree: bool)
 
 
 def _ask_successors(
-    client: "LockdClient", holders: "list[Holder]", asked: "list[Holder]", reason: str, owner: str
-) -> "list[Holder]":
+    client: LockdClient, holders: list[Holder], asked: list[Holder], reason: str, owner: str
+) -> list[Holder]:
     """Asks again by name where a hold had ended, because its holder may only have converted it."""
     reached = {holder.token for holder in asked}
     names = dict.fromkeys(holder.name for holder in holders if holder.token not in reached)
@@ -77,7 +77,7 @@ def _ask_successors(
     return [holder for holder in found if holder.token not in reached]
 
 
-def _ask(client: "LockdClient", holders: "list[Holder]", reason: str, owner: str) -> "list[Holder]":
+def _ask(client: LockdClient, holders: list[Holder], reason: str, owner: str) -> list[Holder]:
     """Asks each hold once, even if it has several locks. Returns the holders that had not released them by then."""
     tokens = dict.fromkeys(holder.token for holder in holders)
     asks = {token: client.ask_hold(token, reason=reason, owner=owner) for token in tokens}

@@ -89,7 +89,7 @@ def backup_command(file: str, allow_incomplete: bool, output: str, cluster: Clus
         )
 
 
-def _fetch(file: IO[bytes], cluster: Cluster) -> "tuple[BackupHeader, int]":
+def _fetch(file: IO[bytes], cluster: Cluster) -> tuple[BackupHeader, int]:
     """Copies a backup from the cluster into the file, verifies its checksum, and returns its header and its size."""
     with connected(cluster) as client, Progress() as progress:
         from lockd.backup.format import BadBackup, Verifier
@@ -110,7 +110,7 @@ def _fetch(file: IO[bytes], cluster: Cluster) -> "tuple[BackupHeader, int]":
     return source.head, verifier.size
 
 
-def _read(file: str, shown: str) -> "Backup":
+def _read(file: str, shown: str) -> Backup:
     """Reads and verifies the backup that `restore` was given. Exits with the reason if it is invalid."""
     from lockd.backup.format import BadBackup, read_file
 
@@ -280,7 +280,7 @@ def _explain_grace(grace_ms: int, safe_ms: int) -> str:
     )
 
 
-def _next_steps(found: "Backup", others: list[int], first_token: int, without_tokens: bool) -> Iterator[str]:
+def _next_steps(found: Backup, others: list[int], first_token: int, without_tokens: bool) -> Iterator[str]:
     yield f"Held locks stay held, and their leases restart. New fencing tokens start at {first_token}."
     if found.header.runs:
         yield "Work that succeeded after the backup has no run record, and may run again: see `lockd runs list`."
@@ -295,13 +295,13 @@ def _next_steps(found: "Backup", others: list[int], first_token: int, without_to
     yield f"  start {'all nodes' if others else 'the node'}"
 
 
-def _summary(found: "Backup") -> str:
+def _summary(found: Backup) -> str:
     head = found.header
     missing = "" if head.is_complete else "; the cluster could not confirm it, so the latest changes may be missing"
     return f"{_counts(head)}, as of {head.taken}, from node {head.node} of lockd {escaped(head.lockd)}{missing}"
 
 
-def _counts(head: "BackupHeader") -> str:
+def _counts(head: BackupHeader) -> str:
     counts = {"lock": head.locks, "waiter": head.waiters, "lease": head.leases, "access token": head.tokens}
     if head.runs:
         counts["run record"] = head.runs

@@ -178,7 +178,7 @@ def client_command(name: str, cluster: Path | None, ca: Path | None, out: Path |
         _print_written(issue_client(ca_paths, paths, name, days=days, renew=renew))
 
 
-def _ca_paths(cluster: Path | None, ca: Path | None) -> "PairPaths":
+def _ca_paths(cluster: Path | None, ca: Path | None) -> PairPaths:
     """Returns the paths of the CA's certificate and key, from either --cluster or --ca."""
     from lockd.config.generate import ClusterCertificates
     from lockd.pki.issuing import PairPaths
@@ -190,7 +190,7 @@ def _ca_paths(cluster: Path | None, ca: Path | None) -> "PairPaths":
     raise click.UsageError("pass either --cluster FILE or --ca DIR")
 
 
-def _print_written(written: "Iterable[FileResult]") -> None:
+def _print_written(written: Iterable[FileResult]) -> None:
     for each in written:
         note = f" ({each.note})" if each.note else ""
         click.echo(f"{each.done:<10}  {escaped(str(each.path))}{note}")

@@ -84,14 +84,14 @@ def cron_command(file: Path, check: bool, job_name: str | None, catch_up: float,
     raise SystemExit(asyncio.run(scheduler.run_now(content, job) if job else scheduler.run(content, crontab)))
 
 
-def _find_job(file: Path, crontab: "Crontab", name: str) -> "CrontabJob":
+def _find_job(file: Path, crontab: Crontab, name: str) -> CrontabJob:
     jobs = {job.name: job for job in crontab.jobs}
     if name not in jobs:
         exits.fail(escaped(f"{file} has no job named {name}. Its jobs are: {', '.join(jobs) or 'none'}"), exits.DATA)
     return jobs[name]
 
 
-def _create_scheduler(file: Path, cluster: Cluster, catch_up: float, *, forks_runs: bool) -> "Scheduler":
+def _create_scheduler(file: Path, cluster: Cluster, catch_up: float, *, forks_runs: bool) -> Scheduler:
     import_quickly("lockd.cron.scheduler")
     from lockd.cron import init
     from lockd.cron.connection import Connection
@@ -119,7 +119,7 @@ def _create_scheduler(file: Path, cluster: Cluster, catch_up: float, *, forks_ru
     return Scheduler(file, Services(connection, spawner, Log(), command_line), catch_up)
 
 
-def _report(file: Path, crontab: "Crontab") -> None:
+def _report(file: Path, crontab: Crontab) -> None:
     """Prints the problems of a crontab, and then lists its jobs or exits."""
     for problem in crontab.problems:
         print_stderr(escaped(problem.describe(str(file)), keep="\\\n"))
@@ -132,7 +132,7 @@ def _report(file: Path, crontab: "Crontab") -> None:
         print_stderr(f"{escaped(str(file))} has no jobs")
 
 
-def _row(job: "CrontabJob") -> tuple[str, ...]:
+def _row(job: CrontabJob) -> tuple[str, ...]:
     first = job.schedule.next(int(time.time()))
     second = job.schedule.next(first.moment)
     return job.name, job.schedule.label, first.key, second.key, escaped(job.command.rstrip(), keep="\\")

@@ -122,7 +122,7 @@ def _check_file(file: Path, answers: tuple[StatusResult, ...]) -> Iterator[Findi
             yield from _check_disk(config)
 
 
-def _check_host_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
+def _check_host_name(host: str, hosts: HostLookups) -> Iterator[Finding]:
     """Yields a problem if the name of another host does not resolve, or resolves to loopback."""
     from lockd.config.validate import is_loopback
 
@@ -132,7 +132,7 @@ def _check_host_name(host: str, hosts: "HostLookups") -> Iterator[Finding]:
         yield Finding("names", f"{escaped(host)} resolves to loopback", "It is another host, so fix /etc/hosts.")
 
 
-def _check_disk(config: "Config") -> Iterator[Finding]:
+def _check_disk(config: Config) -> Iterator[Finding]:
     """Checks the free space and the write latency of a stopped node's data directory, using a temporary file."""
     data_dir = config.data_dir
     if data_dir is None or not os.access(data_dir, os.W_OK):

@@ -75,7 +75,7 @@ def explain_command(name: str, output: str, cluster: Cluster) -> None:
         print_wrapped("", "Its latest runs:", *(f"  {escaped(run.key)}: {describe_attempt(run)}" for run in found.runs))
 
 
-def _lines(found: "Explanation") -> list[str]:
+def _lines(found: Explanation) -> list[str]:
     lines = _describe_lock(found.lock)
     for passing in found.passing:
         passed = ", ".join(describe_owner(waiter.owner) for waiter in passing.passed[:WAITERS_SHOWN])
@@ -90,7 +90,7 @@ def _lines(found: "Explanation") -> list[str]:
     return [*lines, "", "What would free it:", *(f"  {line}" for line in _remedies(found))]
 
 
-def _describe_lock(lock: "LockInfo") -> list[str]:
+def _describe_lock(lock: LockInfo) -> list[str]:
     lines = describe_blockers(lock, with_leases=True)
     for waiter in lock.waiters[:WAITERS_SHOWN]:
         why = f", reason: {escaped(waiter.reason)}" if waiter.reason else ""
@@ -107,16 +107,16 @@ def _describe_lock(lock: "LockInfo") -> list[str]:
     return lines
 
 
-def _offers(lock: "LockInfo") -> "list[Waiter]":
+def _offers(lock: LockInfo) -> list[Waiter]:
     """Returns the first few waiters whose turn has come, and whose nodes have yet to claim the lock."""
     return [waiter for waiter in lock.waiters if waiter.offered_to_node][:WAITERS_SHOWN]
 
 
-def _describe_waiter(waiter: "Waiter") -> str:
+def _describe_waiter(waiter: Waiter) -> str:
     return escaped(waiter.owner) or f"the waiter at position {waiter.position + 1}"
 
 
-def _describe_beneath(found: "Explanation") -> list[str]:
+def _describe_beneath(found: Explanation) -> list[str]:
     """Returns lines about the holders of other names that keep a tree lock over this one waiting."""
     trees = list(dict.fromkeys(waiter.tree for waiter in found.lock.waiters if waiter.tree))
     lines = [f"The tree lock on {escaped(', '.join(trees))} is waiting for these holders beneath it:"]
@@ -126,7 +126,7 @@ def _describe_beneath(found: "Explanation") -> list[str]:
     return lines
 
 
-def _describe_waiting_holder(each: "WaitingHolder") -> str:
+def _describe_waiting_holder(each: WaitingHolder) -> str:
     """Returns the line that introduces a holder who is itself waiting for another lock."""
     waits = each.waits
     who, what = describe_owner(each.holder.owner), escaped(waits.name)
@@ -134,7 +134,7 @@ def _describe_waiting_holder(each: "WaitingHolder") -> str:
     return f"{who}, who holds {held}, has been waiting {duration(waits.waited)} for {what}:"
 
 
-def _remedies(found: "Explanation") -> list[str]:
+def _remedies(found: Explanation) -> list[str]:
     """Returns one line for each event or command that would free a lock in the chain."""
     lines: list[str] = []
     for holders in (found.lock.holders, found.beneath, *(each.lock.holders for each in found.chain)):
@@ -154,12 +154,12 @@ def _remedies(found: "Explanation") -> list[str]:
     return list(dict.fromkeys(lines))
 
 
-def _is_same(one: "Holder", other: "Holder") -> bool:
+def _is_same(one: Holder, other: Holder) -> bool:
     """Returns whether two holds belong to the same thread or task of the same session."""
     return (one.session_id, one.agent) == (other.session_id, other.agent)
 
 
-def _remedy(holder: "Holder", pending_waits: "list[WaitingHolder]") -> list[str]:
+def _remedy(holder: Holder, pending_waits: list[WaitingHolder]) -> list[str]:
     held = holder.tree or holder.name
     name, who = escaped(held), describe_owner(holder.owner)
     if is_freeze(holder):

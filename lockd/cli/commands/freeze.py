@@ -74,7 +74,7 @@ def freeze_command(prefix: str, reason: str, wait: float, owner: str | None, out
         print_stderr(f"{escaped(prefix)} is frozen. To thaw it:\n{thaw_line(prefix)}")
 
 
-def _refusal(prefix: str, reason: str, wait: float, left: "tuple[Holder, ...]") -> str:
+def _refusal(prefix: str, reason: str, wait: float, left: tuple[Holder, ...]) -> str:
     """Returns the message for a freeze that timed out, with the holders that are left."""
     head = f"{escaped(prefix)} was not frozen{f' within {duration(wait)}' if wait else ''}"
     if not left:

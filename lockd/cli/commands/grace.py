@@ -78,7 +78,7 @@ def _print(output: str, message: str, *, is_running: bool) -> None:
         terminal.print_wrapped(escaped(message))
 
 
-def _find(client: "LockdClient", until: float, *, from_any_node: bool) -> _Running | None:
+def _find(client: LockdClient, until: float, *, from_any_node: bool) -> _Running | None:
     """Returns the running grace period, or None if the cluster has a leader.
 
     Unless `from_any_node` is set, only the answer of the node that times the period counts. Nodes that have just

@@ -114,7 +114,7 @@ def history_command(
         print_stderr(SHORTENED)
 
 
-def _by_prefix(client: "LockdClient", prefix: str, limit: int, since: float, until: float) -> "History":
+def _by_prefix(client: LockdClient, prefix: str, limit: int, since: float, until: float) -> History:
     """Returns the history of all locks under a prefix that the caller may see, sorted by name."""
     first, *others = (
         client.history(prefix=each, limit=limit, since=since, until=until)
@@ -126,14 +126,14 @@ def _by_prefix(client: "LockdClient", prefix: str, limit: int, since: float, unt
     return replace(first, entries=entries[:limit], is_whole=is_whole, complete_since=complete_since)
 
 
-def _content(found: "History") -> dict[str, object]:
+def _content(found: History) -> dict[str, object]:
     content = asdict(found)
     for each in content["entries"]:
         each["others"] = [{"name": name, "mode": mode} for name, mode in each["others"]]
     return content
 
 
-def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
+def table(entries: tuple[HistoryEntry, ...], *, names: bool) -> list[str]:
     has_modes = any(each.mode == SHARED or each.tree for each in entries)
     rows = [
         (
@@ -157,13 +157,13 @@ def table(entries: "tuple[HistoryEntry, ...]", *, names: bool) -> list[str]:
     return aligned(_HEADINGS, rows, terminal.width(), flexible=_FLEXIBLE, spare=_SPARE)
 
 
-def _waited(each: "HistoryEntry") -> str:
+def _waited(each: HistoryEntry) -> str:
     if each.token or each.end in _INTERVENTIONS:
         return duration(each.waited) if each.waited else ""
     return duration(each.lasted)
 
 
-def _describe_end(each: "HistoryEntry") -> str:
+def _describe_end(each: HistoryEntry) -> str:
     """Describes how a hold or a wait ended, for the ENDED column."""
     if each.end is None:
         return "still held"

@@ -93,7 +93,7 @@ def list_command(prefix: str, owner: str, mode: str | None, waiters: bool, outpu
         note_wildcard(prefix, "list")
 
 
-def _matches(each: "Holder | Waiter", owner: str, mode: str | None) -> bool:
+def _matches(each: Holder | Waiter, owner: str, mode: str | None) -> bool:
     """Applies the parts of --owner and --mode that the node cannot. It reports slots as shared."""
     is_semaphore = bool(getattr(each, "held_slots", None) or getattr(each, "take", None))
     has_mode = {"shared": not is_semaphore, "slots": is_semaphore, "tree": bool(each.tree)}.get(mode or "", True)
@@ -163,7 +163,7 @@ def wait_command(name: str, seconds: float, output: str, cluster: Cluster) -> No
         exits.fail("\n".join([f"{escaped(name)} is not free", *describe_blockers(info)]), exits.ANSWER_IS_NO)
 
 
-def _wait_until_free(client: "LockdClient", name: str, end: float, report: "Callable[[LockInfo], None]") -> "LockInfo":
+def _wait_until_free(client: LockdClient, name: str, end: float, report: Callable[[LockInfo], None]) -> LockInfo:
     """Waits until the lock is free or the monotonic time `end`, and returns its last state.
 
     `report` is called with each state in which the lock is not free.
@@ -189,7 +189,7 @@ def _wait_until_free(client: "LockdClient", name: str, end: float, report: "Call
         return info
 
 
-def _concerns(event: "Event", name: str) -> bool:
+def _concerns(event: Event, name: str) -> bool:
     return any(name == of for of, _ in event.wants) or name.startswith(event.trees)
 
 
@@ -199,12 +199,12 @@ class _LockEvents:
     It reads them in a background thread, because a watch has no timeout.
     """
 
-    def __init__(self, client: "LockdClient", name: str, revision: int) -> None:
+    def __init__(self, client: LockdClient, name: str, revision: int) -> None:
         self._queue: queue.SimpleQueue[LockdError | None] = queue.SimpleQueue()
         arguments = (client, name, revision)
         threading.Thread(target=self._read, args=arguments, name="lockd-wait", daemon=True).start()
 
-    def _read(self, client: "LockdClient", name: str, revision: int) -> None:
+    def _read(self, client: LockdClient, name: str, revision: int) -> None:
         from lockd_client import LockdError
 
         try:

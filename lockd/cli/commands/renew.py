@@ -52,7 +52,7 @@ def renew_command(name: str, token: int, output: str, cluster: Cluster) -> None:
         print_stderr(f"You hold {escaped(name)} {until}.")
 
 
-def _renew(client: "LockdClient", hold: "Holder") -> float | None:
+def _renew(client: LockdClient, hold: Holder) -> float | None:
     """Renews a hold by its own TTL, and returns the seconds that remain, 0 if it has no TTL, or None if it is lost."""
     if not hold.ttl:
         return None if hold.stopping else 0.0
@@ -60,7 +60,7 @@ def _renew(client: "LockdClient", hold: "Holder") -> float | None:
     return answer.lease_remaining if answer.renewed else None
 
 
-def _refusal(client: "LockdClient", name: str, token: int) -> str:
+def _refusal(client: LockdClient, name: str, token: int) -> str:
     """Returns the message that says why a hold was not renewed, and who has the lock now."""
     from lockd_client import _operator
 

@@ -159,11 +159,11 @@ def cancel_command(
     _show_cancelled(name, answer, as_data=as_data or output == "json")
 
 
-def _already_done(record: "RunRecord") -> str:
+def _already_done(record: RunRecord) -> str:
     return f"{describe_work(record)} is done, so there is nothing to cancel: {describe_attempt(record)}"
 
 
-def _show_cancelled(name: str, answer: "CancelAnswer", *, as_data: bool) -> None:
+def _show_cancelled(name: str, answer: CancelAnswer, *, as_data: bool) -> None:
     record = answer.record
     if as_data:
         may_run_for = None if answer.may_run_for == math.inf else answer.may_run_for
@@ -280,7 +280,7 @@ def forget_command(
     exits.fail(f"{escaped(name)} has no record with the key {escaped(run_key)}; {see('runs list')}", exits.ANSWER_IS_NO)
 
 
-def _forget_job(client: "LockdClient", name: str) -> bool:
+def _forget_job(client: LockdClient, name: str) -> bool:
     from lockd_client import CallFailed
 
     try:
@@ -314,7 +314,7 @@ def _records(count: int) -> str:
     return f"{count:,} run record{'' if count == 1 else 's'}"
 
 
-def _run_row(record: "RunRecord") -> tuple[str, ...]:
+def _run_row(record: RunRecord) -> tuple[str, ...]:
     return (
         escaped(record.name),
         escaped(record.key),
@@ -328,7 +328,7 @@ def _run_row(record: "RunRecord") -> tuple[str, ...]:
     )
 
 
-def _job_row(client: "LockdClient", job: "PeriodicJob") -> tuple[str, ...]:
+def _job_row(client: LockdClient, job: PeriodicJob) -> tuple[str, ...]:
     from lockd_client._schedules.periods import in_units
 
     success = job.last_success
@@ -345,7 +345,7 @@ def _job_row(client: "LockdClient", job: "PeriodicJob") -> tuple[str, ...]:
     )
 
 
-def _next_due(job: "PeriodicJob") -> str:
+def _next_due(job: PeriodicJob) -> str:
     """Says when a job is next due. With a period, that is when the next one starts, which only the key tells."""
     key = _PERIOD_KEY.fullmatch(job.last_attempt.key) if job.every else None
     with suppress(ValueError, OverflowError):  # Callers of the API choose their own keys.

@@ -60,7 +60,7 @@ def _start_up_signals() -> Iterator[None]:
 @click.option("--insecure", is_flag=True, help="Allow listening beyond loopback without TLS or without authentication.")
 @log_options
 @_start_up_signals()
-def serve_command(log_level: "Level", log_format: "Format", **options: Any) -> None:
+def serve_command(log_level: Level, log_format: Format, **options: Any) -> None:
     """Run a node.
 
     Without options, this runs a single durable node on 127.0.0.1:2080, which keeps its state in your user's data
@@ -95,7 +95,7 @@ def serve_command(log_level: "Level", log_format: "Format", **options: Any) -> N
     sys.exit(serve(config, lambda: load_again(flags, config)))
 
 
-def _load_when_names_resolve(flags: "Flags") -> "Config":
+def _load_when_names_resolve(flags: Flags) -> Config:
     """Loads the configuration, and waits for DNS if necessary: a host may boot before its name server does."""
     import structlog
 

@@ -179,7 +179,7 @@ def _row(answer: StatusResult, lagging: Collection[int] = ()) -> tuple[str, ...]
     )
 
 
-def _totals(status: "Status") -> tuple[str, str, str]:
+def _totals(status: Status) -> tuple[str, str, str]:
     """Returns the cells LOCKS, WAITERS and SESSIONS. Nodes hide these totals from a token restricted to prefixes."""
     if status.prefixes:
         return "-", "-", "-"

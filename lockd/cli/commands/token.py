@@ -199,7 +199,7 @@ def _destination(out: Path | None) -> Iterator[_SecretWriter]:
             out.unlink(missing_ok=True)
 
 
-def _how_to_use(made: "NewToken", out: Path | None) -> str:
+def _how_to_use(made: NewToken, out: Path | None) -> str:
     names = ", ".join(map(escaped, made.prefixes)) or "all names"
     created = f"created token {made.id} for {escaped(made.name)} (role {made.role}, {names})"
     if out is None:
@@ -207,7 +207,7 @@ def _how_to_use(made: "NewToken", out: Path | None) -> str:
     return f"{created}. To use it:\nexport LOCKD_TOKEN_FILE={shell_word(str(out.absolute()))}"
 
 
-def _row(token: "AccessToken") -> tuple[str, ...]:
+def _row(token: AccessToken) -> tuple[str, ...]:
     return (
         str(token.id),
         escaped(token.name),
@@ -221,7 +221,7 @@ def _not_found(id: int) -> str:
     return f"there is no token {id}; {see('token list')}"
 
 
-def _confirm_revocation(client: "LockdClient", id: int) -> None:
+def _confirm_revocation(client: LockdClient, id: int) -> None:
     """Shows an access token, and exits unless the user confirms that it should be revoked."""
     token = next((token for token in client.list_tokens() if token.id == id), None)
     if token is None:

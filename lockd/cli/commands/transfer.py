@@ -50,7 +50,7 @@ def transfer_command(to: int | None, output: str, cluster: Cluster) -> None:
         click.echo(f"node {after} is now the leader (was node {before})")
 
 
-def _transfer(client: "LockdClient", to: int, until: float) -> tuple[int, int]:
+def _transfer(client: LockdClient, to: int, until: float) -> tuple[int, int]:
     """Transfers leadership to node `to` (0 for any), and returns the IDs of the old and the new leader.
 
     It retries until the deadline `until`, because the leader may change while the request is in flight.

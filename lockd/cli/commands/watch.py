@@ -73,7 +73,7 @@ def watch_command(prefix: str, revision: int | None, output: str, cluster: Clust
         sys.exit(exits.INTERRUPTED)
 
 
-def _one_prefix(client: "LockdClient", prefix: str) -> str:
+def _one_prefix(client: LockdClient, prefix: str) -> str:
     """Narrows a prefix to what the caller's access token may see. Exits if that leaves several prefixes."""
     seen = visible_prefixes_with_note(client, prefix)
     if len(seen) > 1:
@@ -82,23 +82,23 @@ def _one_prefix(client: "LockdClient", prefix: str) -> str:
     return seen[0]
 
 
-def _json(event: "Event") -> str:
+def _json(event: Event) -> str:
     content = asdict(event)
     content["wants"] = [{"name": name, "mode": mode} for name, mode in event.wants]
     return as_json(content)
 
 
-def _line(event: "Event") -> str:
+def _line(event: Event) -> str:
     return _format(event, f"{event.clock_ms / 1000:.3f}s")
 
 
-def _line_with_time(status: "Status", event: "Event") -> str:
+def _line_with_time(status: Status, event: Event) -> str:
     """Gives a new event this host's time, and a past one its age, because the cluster clock skips outages."""
     age = duration((status.clock_ms - event.clock_ms) / 1000)
     return _format(event, local_time(time.time()) if event.revision > status.revision else f"{age} ago")
 
 
-def _format(event: "Event", moment: str) -> str:
+def _format(event: Event, moment: str) -> str:
     kind = event.kind.lower().replace("_", " ")
     names = ", ".join(_describe_want(event, name, mode) for name, mode in event.wants)
     who = [f"token {event.token}"] if event.token else []
@@ -118,14 +118,14 @@ def _format(event: "Event", moment: str) -> str:
     return (f"{line}: {escaped(event.reason)}" if event.reason else line).rstrip()
 
 
-def _describe_want(event: "Event", name: str, mode: str) -> str:
+def _describe_want(event: Event, name: str, mode: str) -> str:
     """Returns the name of a lock, with its mode unless it is a plain exclusive lock."""
     held_slots, take = event.held_slots.get(name, ()), event.take.get(name, 0)
     kind = describe_mode(mode, is_tree=name in event.trees, held_slots=held_slots, take=take)
     return escaped(name) if kind == "exclusive" else f"{escaped(name)} ({kind})"
 
 
-def _breaker(event: "Event") -> str:
+def _breaker(event: Event) -> str:
     """Describes who broke a hold, asked for it or intervened, by their own label and their authenticated identity."""
     known = ", ".join(escaped(each) for each in (event.by_identity, event.by_credential) if each)
     return f"by {escaped(event.by)} ({known})" if event.by and known else f"by {escaped(event.by) or known}"

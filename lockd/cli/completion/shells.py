@@ -119,7 +119,7 @@ class _Shell(ShellComplete):
             for item in items
         )
 
-    def shown(self, value: str, item: "CompletionItem[str]", _incomplete: str) -> str:
+    def shown(self, value: str, item: CompletionItem[str], _incomplete: str) -> str:
         help = " ".join((item.help or "").split())
         return f"{value}\t{help}" if help else value
 
@@ -151,7 +151,7 @@ class _Bash(_Shell):
         words, _ = _split_words(os.environ["COMP_LINE"])
         return words[1:-1], words[-1]
 
-    def shown(self, value: str, _item: "CompletionItem[str]", incomplete: str) -> str:
+    def shown(self, value: str, _item: CompletionItem[str], incomplete: str) -> str:
         """Returns the text to insert, escaped for its place in the line."""
         line, current = os.environ["COMP_LINE"], os.environ["COMP_WORDS"]  # The latter is bash's last word.
         _, quote = _split_words(line)

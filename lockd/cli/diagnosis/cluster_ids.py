@@ -36,13 +36,13 @@ def client_warnings_shown() -> Iterator[None]:
         logger.removeHandler(handler)
 
 
-def prepare_cluster_check(client: "LockdClient") -> None:
+def prepare_cluster_check(client: LockdClient) -> None:
     """Imports what `warn_if_cluster_changed()` needs, because lockd may be upgraded during a wait for a lock."""
     if _state_file(client.endpoints):
         import_module("lockd.private_files")
 
 
-def warn_if_cluster_changed(client: "LockdClient") -> None:
+def warn_if_cluster_changed(client: LockdClient) -> None:
     """Warns if an earlier command reached another cluster at these endpoints, and stores the current cluster ID."""
     present = client.cluster_id
     file = _state_file(client.endpoints) if present else None

@@ -16,7 +16,7 @@ BEFORE_ANY_RESTORE = 10_000_000_000
 """Every release starts the fencing tokens of a restored cluster above this."""
 
 
-def restored_freezes(client: "LockdClient", answers: tuple[StatusResult, ...]) -> list["Holder"]:
+def restored_freezes(client: LockdClient, answers: tuple[StatusResult, ...]) -> list[Holder]:
     """Returns the freezes from the backup that the caller may see, or none if the cluster cannot say."""
     from lockd_client import LockdError, Mode
 
@@ -32,7 +32,7 @@ def restored_freezes(client: "LockdClient", answers: tuple[StatusResult, ...]) -
         return []
 
 
-def describe_freezes(freezes: list["Holder"]) -> Iterator[str]:
+def describe_freezes(freezes: list[Holder]) -> Iterator[str]:
     for freeze in freezes:
         who = escaped(f"{freeze.owner}: {freeze.reason}")
         yield f"The freeze of {escaped(freeze.tree)} ({who}) came back with the backup that was restored."

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 LISTED_MAX = 5
 
 
-def failed_or_overdue_jobs(client: "LockdClient", answers: tuple[StatusResult, ...]) -> list["PeriodicJob"]:
+def failed_or_overdue_jobs(client: LockdClient, answers: tuple[StatusResult, ...]) -> list[PeriodicJob]:
     """Returns the failed and overdue jobs that the caller may see, or none if the cluster cannot say."""
     from lockd_client import LockdError
 
@@ -27,7 +27,7 @@ def failed_or_overdue_jobs(client: "LockdClient", answers: tuple[StatusResult, .
     return [job for job in jobs if job.failed or job.overdue]
 
 
-def describe_jobs(jobs: list["PeriodicJob"]) -> str:
+def describe_jobs(jobs: list[PeriodicJob]) -> str:
     listed = ", ".join(f"{escaped(job.name)} ({state_of_job(job)})" for job in jobs[:LISTED_MAX])
     more = f" and {len(jobs) - LISTED_MAX} more" if len(jobs) > LISTED_MAX else ""
     return f"Scheduled jobs need attention: {listed}{more}; {see('runs jobs')}."

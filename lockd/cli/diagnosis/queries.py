@@ -12,13 +12,13 @@ if TYPE_CHECKING:
 _PARALLEL_QUERIES = 9
 
 
-def query_nodes(client: "LockdClient", endpoints: tuple[str, ...]) -> tuple[StatusResult, ...]:
+def query_nodes(client: LockdClient, endpoints: tuple[str, ...]) -> tuple[StatusResult, ...]:
     """Queries all endpoints for their status in parallel, so that the timeouts of unreachable nodes overlap."""
     with ThreadPoolExecutor(_PARALLEL_QUERIES) as pool:
         return tuple(pool.map(lambda endpoint: _query_node(client, endpoint), endpoints))
 
 
-def query_cluster(client: "LockdClient") -> tuple[StatusResult, ...]:
+def query_cluster(client: LockdClient) -> tuple[StatusResult, ...]:
     """Queries the client's endpoints, and then their other peers. Raises LockdError if a node rejects the caller."""
     answers = query_nodes(client, client.endpoints)
     reported = {answer.status.node_id for answer in answers if answer.status}
@@ -35,7 +35,7 @@ def query_cluster(client: "LockdClient") -> tuple[StatusResult, ...]:
     return answers
 
 
-def _query_node(client: "LockdClient", endpoint: str) -> StatusResult:
+def _query_node(client: LockdClient, endpoint: str) -> StatusResult:
     from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
 
     began = time.time()

@@ -22,7 +22,7 @@ SHARED = "SHARED"
 """The value of `lockd_client.Mode.SHARED`. Importing that would slow the start of commands that use no client."""
 
 
-def describe_holder(holder: "Holder") -> str:
+def describe_holder(holder: Holder) -> str:
     """Returns a line that says who holds a lock, for how long, until when and why."""
     parts = [f"token {holder.token}", _describe_expiry(holder)]
     if holder.identity:
@@ -42,7 +42,7 @@ def describe_owner(owner: str) -> str:
     return escaped(owner) or "an unnamed owner"
 
 
-def _describe_held(holder: "Holder") -> str:
+def _describe_held(holder: Holder) -> str:
     """Returns the start of a sentence about what a holder holds, such as `db/main is held shared`."""
     name = escaped(holder.name)
     if holder.held_slots:
@@ -59,7 +59,7 @@ def _describe_held(holder: "Holder") -> str:
     return f"{tree} is {state}" if holder.name == holder.tree else f"{name} is in {tree}, which is {state}"
 
 
-def describe_hold(holder: "Holder") -> list[str]:
+def describe_hold(holder: Holder) -> list[str]:
     """Returns the line of `describe_holder()`, and more if someone has asked for the lock or is breaking it."""
     asked, stopping = holder.asked, holder.stopping
     more = [f"  asked for {duration(asked.age)} ago by {describe_asker(asked)}"] if asked else []
@@ -87,20 +87,20 @@ def describe_mode(mode: str, *, is_tree: bool = False, held_slots: Sequence[int]
     return counted(take, "slot") if take else f"{mode.lower()}{' tree' if is_tree else ''}"
 
 
-def is_freeze(holder: "Holder") -> bool:
+def is_freeze(holder: Holder) -> bool:
     """Returns whether a hold is a freeze, which is a single exclusive tree lock with a reason and no lease."""
     has_lease = holder.ttl or holder.session_id
     return bool(holder.tree and holder.mode != SHARED and holder.names == 1 and holder.reason and not has_lease)
 
 
-def _describe_expiry(holder: "Holder") -> str:
+def _describe_expiry(holder: Holder) -> str:
     if not holder.ttl:
         return "no TTL"
     remain = f"expires in {duration(holder.lease_remaining)}"
     return f"{remain} unless its session is kept alive" if holder.session_id else remain
 
 
-def describe_lease(holder: "Holder") -> str:
+def describe_lease(holder: Holder) -> str:
     """Returns a line that gives a holder's TTL and the time of its last renewal."""
     since = max(0.0, holder.ttl - holder.lease_remaining)
     if not holder.ttl:
@@ -110,7 +110,7 @@ def describe_lease(holder: "Holder") -> str:
     return f"TTL {duration(holder.ttl)}, renewed {duration(since)} ago"
 
 
-def describe_usage(info: "LockInfo") -> str:
+def describe_usage(info: LockInfo) -> str:
     """Summarises a semaphore, as in `6 of 8 slots held, 2 reserved`. Returns an empty string for any other lock."""
     from lockd_client._rpc.explain import usable_slots
 
@@ -123,7 +123,7 @@ def describe_usage(info: "LockInfo") -> str:
     return f"{held} held{limited}" + (f", {info.slots_reserved} reserved" if info.slots_reserved else "")
 
 
-def describe_blockers(info: "LockInfo", *, is_tree: bool = False, with_leases: bool = False) -> list[str]:
+def describe_blockers(info: LockInfo, *, is_tree: bool = False, with_leases: bool = False) -> list[str]:
     """Returns lines that describe a lock's holders, lock delay and number of waiters. A free lock has none.
 
     `is_tree` means that the holders include those of other names that begin with this one.
@@ -144,17 +144,17 @@ def describe_blockers(info: "LockInfo", *, is_tree: bool = False, with_leases: b
     return lines
 
 
-def delay_remaining(info: "LockInfo") -> float:
+def delay_remaining(info: LockInfo) -> float:
     """Returns the seconds that remain of a lock's lock delay, or 0 if it has none."""
     return max(0, info.delayed_until_ms - info.clock_ms) / 1000
 
 
-def is_free(info: "LockInfo") -> bool:
+def is_free(info: LockInfo) -> bool:
     """Returns whether a lock has no holders, no waiters and no lock delay."""
     return not (info.holders_count or info.waiters_count or info.delayed_until_ms)
 
 
-def summarise_lock(info: "LockInfo") -> str:
+def summarise_lock(info: LockInfo) -> str:
     """Returns a one-line summary of a lock, such as `db/main: held, 2 waiters`."""
     parts = []
     usage = describe_usage(info)
@@ -176,5 +176,5 @@ def summarise_lock(info: "LockInfo") -> str:
 # ---- JSON, whose fields are those of lockd_client's dataclasses
 
 
-def info_json(info: "LockInfo") -> dict[str, object]:
+def info_json(info: LockInfo) -> dict[str, object]:
     return {**asdict(info), "is_free": is_free(info), "delay_remaining": delay_remaining(info)}

@@ -43,7 +43,7 @@ class Progress:
             self._clear()
             self._draw()
 
-    def __enter__(self) -> "Progress":
+    def __enter__(self) -> Progress:
         if self._is_shown:
             self._thread.start()
         return self

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from lockd_client import Holder, PeriodicJob, RunRecord
 
 
-def state_of_job(job: "PeriodicJob") -> str:
+def state_of_job(job: PeriodicJob) -> str:
     """Returns text such as `succeeded`, `overdue, failed` or `failed, running`."""
     last = job.last_attempt
     flags = {"paused": job.paused, "overdue": job.overdue, "failed": job.failed and not last.cancelled}
@@ -17,12 +17,12 @@ def state_of_job(job: "PeriodicJob") -> str:
     return ", ".join(word for word, is_set in flags.items() if is_set) or "succeeded"
 
 
-def forget_line(record: "RunRecord") -> str:
+def forget_line(record: RunRecord) -> str:
     """Returns the command that forgets a record."""
     return _line("runs forget", record.name, record.key)
 
 
-def cancel_line(holder: "Holder") -> str:
+def cancel_line(holder: Holder) -> str:
     """Returns the command that cancels the run of a hold."""
     name = holder.name.removesuffix(f"@{holder.key}") if holder.names > 1 else holder.name  # Such runs overlap.
     return _line("runs cancel", name, holder.key, f" --reason {WHY}")

@@ -20,11 +20,11 @@ INDENT = "  "
 """The indentation of a table that stands under a title."""
 
 
-def locks_table(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -> list[str]:
+def locks_table(holders: Sequence[Holder], waiters: Sequence[Waiter] = ()) -> list[str]:
     """Returns the table of `lockd list`, sorted by name, with each lock's holders and then its waiters in order."""
     has_modes = _needs_mode(holders) or _needs_mode(waiters)
 
-    def row(each: "Holder | Waiter", position: str, age: float, holder: "Holder | None" = None) -> dict[str, str]:
+    def row(each: Holder | Waiter, position: str, age: float, holder: Holder | None = None) -> dict[str, str]:
         return {
             "NAME": escaped(each.name),
             "POSITION": position,
@@ -43,7 +43,7 @@ def locks_table(holders: "Sequence[Holder]", waiters: "Sequence[Waiter]" = ()) -
     return _fitted([cells for _, cells in sorted(rows, key=lambda pair: pair[0])], last_resort=("IDENTITY", "REASON"))
 
 
-def holders_table(holders: "Sequence[Holder]") -> list[str]:
+def holders_table(holders: Sequence[Holder]) -> list[str]:
     """Returns the table of holders for `lockd info`. No value in it is ever shortened."""
     has_modes = _needs_mode(holders)
     rows = [
@@ -69,7 +69,7 @@ def holders_table(holders: "Sequence[Holder]") -> list[str]:
     return _fitted(rows, indent=INDENT, flexible=())
 
 
-def waiters_table(waiters: "Sequence[Waiter]", clock_ms: int) -> list[str]:
+def waiters_table(waiters: Sequence[Waiter], clock_ms: int) -> list[str]:
     """Returns the table of waiters for `lockd info`, in queue order."""
     rows = [
         {
@@ -103,24 +103,24 @@ def _fitted(
     return [f"{indent}{line}".rstrip() for line in lines]
 
 
-def _needs_mode(entries: "Sequence[Holder | Waiter]") -> bool:
+def _needs_mode(entries: Sequence[Holder | Waiter]) -> bool:
     """Returns whether any entry is more than a plain exclusive lock."""
     return any(each.mode == SHARED or each.tree for each in entries)
 
 
-def mode_of(each: "Holder | Waiter") -> str:
+def mode_of(each: Holder | Waiter) -> str:
     """Returns the mode of a holder or a waiter, for a table or a list."""
     held_slots, take = getattr(each, "held_slots", ()), getattr(each, "take", 0)
     return describe_mode(each.mode, is_tree=bool(each.tree), held_slots=held_slots, take=take)
 
 
-def _asker(holder: "Holder") -> str:
+def _asker(holder: Holder) -> str:
     return describe_asker(holder.asked) if holder.asked else ""
 
 
-def _remaining(holder: "Holder") -> str:
+def _remaining(holder: Holder) -> str:
     return duration(holder.lease_remaining) if holder.ttl else "no TTL"
 
 
-def _metadata(each: "Holder | Waiter") -> str:
+def _metadata(each: Holder | Waiter) -> str:
     return escaped(", ".join(f"{key}={value}" for key, value in sorted(each.metadata.items())))

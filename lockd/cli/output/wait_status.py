@@ -23,7 +23,7 @@ SCANNED_MAX = 1000
 
 
 @contextmanager
-def showing_wait_status(client: "LockdClient", wants: Sequence[Want], agent: str | None = None) -> Iterator[None]:
+def showing_wait_status(client: LockdClient, wants: Sequence[Want], agent: str | None = None) -> Iterator[None]:
     """Prints the status of the wait on stderr while the block waits for locks, and whenever it changes.
 
     If the request's `agent` is given, the status includes its position in the queue.
@@ -45,7 +45,7 @@ def showing_wait_status(client: "LockdClient", wants: Sequence[Want], agent: str
         done.set()
 
 
-def _poll(client: "LockdClient", agent: str | None, wants: Sequence[Want]) -> tuple[object, str]:
+def _poll(client: LockdClient, agent: str | None, wants: Sequence[Want]) -> tuple[object, str]:
     """Returns a value that differs whenever a new status line is due, and that line."""
     from lockd_client import LockdError
 
@@ -68,7 +68,7 @@ class WaitReporter:
     def __init__(self) -> None:
         self._last: object = None
 
-    def report(self, info: "LockInfo") -> None:
+    def report(self, info: LockInfo) -> None:
         now = _state(info, info.waiters_count)
         if now != self._last and not is_free(info):
             waiters = f"; {counted(info.waiters_count, 'waiter')}" if info.waiters_count else ""
@@ -76,12 +76,12 @@ class WaitReporter:
         self._last = now
 
 
-def _state(info: "LockInfo", position: int | None) -> object:
+def _state(info: LockInfo, position: int | None) -> object:
     """Returns the parts of a lock's state whose change is worth a new status line."""
     return info.name, [holder.token for holder in info.holders], position
 
 
-def _line(info: "LockInfo") -> str:
+def _line(info: LockInfo) -> str:
     name = escaped(info.name)
     if info.slots_held:
         return f"waiting for {name}, which has {describe_usage(info)}"
@@ -96,7 +96,7 @@ def _line(info: "LockInfo") -> str:
     return f"waiting for {name}"
 
 
-def _holder(holder: "Holder", name: str) -> str:
+def _holder(holder: Holder, name: str) -> str:
     """Describes a holder that blocks the lock `name`, possibly through a tree lock or a name beneath it."""
     held = holder.tree or holder.name
     through = f" through {escaped(held)}" if held != name else ""

@@ -49,22 +49,22 @@ class Connection:
 
     access: Access
     endpoint: str
-    _channels: "ChannelPool" = field(repr=False)
+    _channels: ChannelPool = field(repr=False)
     _has_had_reply: bool = field(default=False, init=False)
 
     def unary[**P, Reply: "Message"](
-        self, method: str, request: Callable[P, "Message"], reply: type[Reply]
+        self, method: str, request: Callable[P, Message], reply: type[Reply]
     ) -> Callable[P, Reply]:
         """Returns a function that calls a method with the fields of its request, and returns the reply."""
         return lambda *args, **fields: self._call(method, request(*args, **fields), reply)
 
     def stream[**P, Reply: "Message"](
-        self, method: str, request: Callable[P, "Message"], reply: type[Reply]
+        self, method: str, request: Callable[P, Message], reply: type[Reply]
     ) -> Callable[P, Iterator[Reply]]:
         """Returns a function that calls a streaming method with the fields of its request, and yields the replies."""
         return lambda *args, **fields: self._watch(method, request(*args, **fields), reply)
 
-    def _call[Reply: "Message"](self, method: str, request: "Message", reply: type[Reply]) -> Reply:
+    def _call[Reply: "Message"](self, method: str, request: Message, reply: type[Reply]) -> Reply:
         """Makes a unary call, and returns the reply.
 
         The call is retried while the service is unavailable, until the timeout. This is safe because all calls are
@@ -89,7 +89,7 @@ class Connection:
             else:
                 return only
 
-    def _watch[Reply: "Message"](self, method: str, request: "Message", reply: type[Reply]) -> Iterator[Reply]:
+    def _watch[Reply: "Message"](self, method: str, request: Message, reply: type[Reply]) -> Iterator[Reply]:
         """Yields the replies of a streaming call.
 
         If the connection breaks, the stream starts again from the beginning, so the caller must skip replies that it
@@ -115,7 +115,7 @@ class Connection:
                 return
 
     def _replies[Reply: "Message"](
-        self, method: str, request: "Message", reply: type[Reply], **options: Any
+        self, method: str, request: Message, reply: type[Reply], **options: Any
     ) -> Iterator[Reply]:
         """Makes one attempt at a call, and yields its replies. Raises RpcError if it fails."""
         from lockd_client._sync.responses import read
@@ -126,11 +126,11 @@ class Connection:
                 self._has_had_reply = True
                 yield each
 
-    def _is_outage(self, failure: "Failure") -> bool:
+    def _is_outage(self, failure: Failure) -> bool:
         """Returns whether the service is unavailable. Until it has replied, a TLS error means wrong settings."""
         return failure.code == "UNAVAILABLE" and (self._has_had_reply or failure.give_up_after > 0)
 
-    def _exit(self, failure: "Failure") -> NoReturn:
+    def _exit(self, failure: Failure) -> NoReturn:
         """Exits with the message and the exit code that belong to a failed call."""
         name, details = self.access.service.name, escaped(failure.details)
         match failure.code:
@@ -219,7 +219,7 @@ def new_request_id() -> str:
     return str(uuid.uuid4())
 
 
-def as_dict(message: "Message") -> dict[str, Any]:
+def as_dict(message: Message) -> dict[str, Any]:
     """Converts a protobuf message to a dict for JSON output. Unlike protobuf's own mapping, it keeps the field names
     and writes 64-bit integers as numbers.
     """

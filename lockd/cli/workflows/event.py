@@ -176,7 +176,7 @@ def _exact_integer(name: str, digits: str) -> int:
     return int(digits)
 
 
-def _follow(service: EventStub, jobs: Sequence["pb.Job"], output: str) -> None:
+def _follow(service: EventStub, jobs: Sequence[pb.Job], output: str) -> None:
     """Prints the progress of the jobs until all have finished. Exits with 1 unless all of them succeeded."""
     updates: queue.SimpleQueue[pb.Job | exits.Failure | None] = queue.SimpleQueue()
     for job in jobs:
@@ -212,7 +212,7 @@ def _follow(service: EventStub, jobs: Sequence["pb.Job"], output: str) -> None:
 
 
 def _watch(
-    service: EventStub, process: str, id: str, updates: "queue.SimpleQueue[pb.Job | exits.Failure | None]"
+    service: EventStub, process: str, id: str, updates: queue.SimpleQueue[pb.Job | exits.Failure | None]
 ) -> None:
     """Puts the job into the queue after each change, then None once it has finished, or the error if the call fails."""
     try:
@@ -246,7 +246,7 @@ def get_command(process: str, id: str, follow: bool, output: str, access: Access
             click.echo(_details(found.job, found.reports))
 
 
-def _details(job: "pb.Job", reports: Sequence["pb.Report"] = ()) -> str:
+def _details(job: pb.Job, reports: Sequence[pb.Report] = ()) -> str:
     content = as_dict(job)
     facts = {
         "Job": escaped(f"{job.process} {job.id}"),
@@ -261,14 +261,14 @@ def _details(job: "pb.Job", reports: Sequence["pb.Report"] = ()) -> str:
     return details(facts, reports)
 
 
-def _state_line(job: "pb.Job") -> str:
+def _state_line(job: pb.Job) -> str:
     """Describes a job's state in one line, with the owners that block it and its last message."""
     waits = f", blocked by {', '.join(job.waits_for)}" if job.waits_for and _state(job) != "queued" else ""
     message = f": {job.message}" if job.message else ""
     return escaped(f"{_state(job)}{waits}{message}")
 
 
-def _state(job: "pb.Job") -> str:
+def _state(job: pb.Job) -> str:
     from lockd_client.proto import event_pb2 as pb
 
     name = str(pb.State.Name(job.state)).lower()
@@ -303,7 +303,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
     in_protocol = {shown: name for name, shown in _SHOWN_AS.items()}
     wanted = [in_protocol.get(state, state).upper() for state in states]
 
-    def jobs_of(page: "pb.ListResponse") -> Sequence["pb.Job"]:
+    def jobs_of(page: pb.ListResponse) -> Sequence[pb.Job]:
         if page.missing:
             print_stderr(escaped(page.missing))
         return page.jobs
@@ -320,7 +320,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
         note_more(limit, "jobs")
 
 
-def _row(job: "pb.Job") -> tuple[str, ...]:
+def _row(job: pb.Job) -> tuple[str, ...]:
     event = as_dict(job)["event"] or {}
     return (
         escaped(job.process),
@@ -369,7 +369,7 @@ def retry_command(process: str, ids: tuple[str, ...], yes: bool, follow: bool, o
             _follow(service, retried, output)
 
 
-def _check_retries(jobs: Sequence["pb.Job"], *, is_confirmed: bool) -> None:
+def _check_retries(jobs: Sequence[pb.Job], *, is_confirmed: bool) -> None:
     """Exits if one of several jobs cannot be retried, or if the user does not want an older one to run last."""
     for job in jobs if len(jobs) > 1 else ():  # The service gives the reason for a single one.
         if _state(job) not in ("failed", "cancelled"):
@@ -384,7 +384,7 @@ def _check_retries(jobs: Sequence["pb.Job"], *, is_confirmed: bool) -> None:
         terminal.confirm("Retry anyway?")
 
 
-def _name(job: "pb.Job") -> str:
+def _name(job: pb.Job) -> str:
     return f"{escaped(job.process)} {escaped(job.id)}"
 
 

@@ -229,7 +229,7 @@ def _follow(service: HandoverStub, token: str, output: str, *, after: int = 0, e
         exits.fail(f"{escaped(handover.database)} {outcome}", exits.ANSWER_IS_NO)
 
 
-def _activity(handover: "pb.Handover", reported: str) -> str:
+def _activity(handover: pb.Handover, reported: str) -> str:
     """Returns the text for the progress bar: what the handover is waiting for, its current phase, or else its step.
 
     `reported` is the text of its latest report, which is already on the screen.
@@ -274,7 +274,7 @@ def _resolve_id(service: HandoverStub, id_or_database: str) -> str:
     return found[0].token if found else id_or_database
 
 
-def _details(handover: "pb.Handover", reports: Sequence["pb.Report"] = ()) -> str:
+def _details(handover: pb.Handover, reports: Sequence[pb.Report] = ()) -> str:
     is_reported = bool(reports) and reports[-1].message == handover.message
     state = _state(handover)
     waits = f", blocked by {', '.join(handover.waits_for)}" if handover.waits_for else ""
@@ -295,7 +295,7 @@ def _details(handover: "pb.Handover", reports: Sequence["pb.Report"] = ()) -> st
     return details({name: escaped(value) for name, value in facts.items()}, reports)
 
 
-def _state(handover: "pb.Handover") -> str:
+def _state(handover: pb.Handover) -> str:
     from lockd_client.proto import handover_pb2 as pb
 
     return str(pb.State.Name(handover.state))
@@ -333,11 +333,11 @@ def list_command(
         note_more(limit, "handovers")
 
 
-def _list_handovers(service: HandoverStub, limit: int, **filters: Any) -> list["pb.Handover"]:
+def _list_handovers(service: HandoverStub, limit: int, **filters: Any) -> list[pb.Handover]:
     return listed(partial(service.list, **filters), lambda page: page.handovers, limit)
 
 
-def _show(found: Sequence["pb.Handover"], output: str) -> None:
+def _show(found: Sequence[pb.Handover], output: str) -> None:
     if output == "json":
         print_json({"handovers": list(map(as_dict, found))})
     elif found:
@@ -346,7 +346,7 @@ def _show(found: Sequence["pb.Handover"], output: str) -> None:
         print_stderr("no matching handovers")
 
 
-def _row(handover: "pb.Handover") -> tuple[str, ...]:
+def _row(handover: pb.Handover) -> tuple[str, ...]:
     return (
         escaped(handover.database),
         _state(handover).lower(),

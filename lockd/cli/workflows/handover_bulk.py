@@ -104,7 +104,7 @@ def bulk_command(file: Path, contact: str, comment: str, drop_unreadable: bool, 
         exits.fail(f"{refused} of {len(lines)} handovers were refused", code)
 
 
-def _submit(service: HandoverStub, line: Line, drop_unreadable: bool) -> tuple["pb.Handover", bool]:
+def _submit(service: HandoverStub, line: Line, drop_unreadable: bool) -> tuple[pb.Handover, bool]:
     """Submits a line, and returns its handover and whether that is new.
 
     If the earlier attempts failed or were cancelled, it submits the line under the ID of the next attempt.

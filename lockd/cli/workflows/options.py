@@ -52,14 +52,14 @@ def listen_options(service: Service) -> Decorator:
 
 
 def run(
-    kind: "Kind",
+    kind: Kind,
     command: str,
     config: Path | None,
     given: tuple[str, ...],
     data_dir: Path | None,
     settings: bool,
-    log_level: "Level",
-    log_format: "Format",
+    log_level: Level,
+    log_format: Format,
     **addresses: str | None,
 ) -> None:
     """Runs the server or a worker (`command`) of the service `kind`, and exits with its exit code.

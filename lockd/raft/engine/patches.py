@@ -19,7 +19,7 @@ from lockd.raft.journal import Journal
 logging.getLogger("pysyncobj").setLevel(logging.ERROR)
 socket.inet_ntop = inet_ntop  # importing PySyncObj replaced it with a Windows-only function (fault 18)
 
-_active: list["EngineContext"] = []
+_active: list[EngineContext] = []
 _PATCHED = ("monotonicTime", "random", "createJournal", "createPoller", "PipeNotifier", "pickle")
 _originals: dict[str, Any] = {name: getattr(library, name) for name in _PATCHED}
 

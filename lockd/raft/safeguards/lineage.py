@@ -24,7 +24,7 @@ class Lineage(NamedTuple):
     node: int
     sources: frozenset[int] = frozenset()
 
-    def is_related_to(self, other: "Lineage") -> bool:
+    def is_related_to(self, other: Lineage) -> bool:
         """Returns whether damage to one state could have reached both."""
         if self.sources and other.sources and UNKNOWN in self.sources | other.sources:
             return True

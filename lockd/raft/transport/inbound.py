@@ -21,7 +21,7 @@ from lockd.raft.transport.tls_stream import TlsStream, has_certificate_of, mark_
 class InboundConnection(FramedConnection):
     """Handles one incoming connection, from the handshake until it closes."""
 
-    def __init__(self, acceptor: "Acceptor") -> None:
+    def __init__(self, acceptor: Acceptor) -> None:
         context = acceptor.context
         super().__init__(context.limits, self._on_hello)
         self._acceptor = acceptor
@@ -113,7 +113,7 @@ class InboundConnection(FramedConnection):
         self._decoder.bytes_max = self._context.limits.frame_bytes_max
         self._transport.resume_reading()
 
-    def wait_for(self, previous: "InboundConnection") -> None:
+    def wait_for(self, previous: InboundConnection) -> None:
         """Pauses reading until the previous connection ends, and aborts that one after the handshake timeout."""
         self.previous = previous
         self._transport.pause_reading()

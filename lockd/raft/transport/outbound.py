@@ -341,7 +341,7 @@ class Dialler:
             await asyncio.wait([connection.closed], timeout=backoff.after_failure())
         return None
 
-    def _forget(self, connection: OutboundConnection, closed: "asyncio.Future[str]") -> None:
+    def _forget(self, connection: OutboundConnection, closed: asyncio.Future[str]) -> None:
         self._retired.discard(connection)
 
     def _lost(self, connection: OutboundConnection) -> None:

@@ -50,11 +50,11 @@ def milliseconds(scaled: int) -> int:
 class _Pool(Struct, gc=False, eq=False):
     """Tracks the current holds and waiters that have the same effect on other requests."""
 
-    watchers: "dict[_Queue, None]"
+    watchers: dict[_Queue, None]
     """The queues that must be attributed again when this pool gains its first hold or loses its last."""
-    waiters: "OrderedDict[Span, _Queue]"
+    waiters: OrderedDict[Span, _Queue]
     """The waits that would join this pool, oldest first."""
-    flows: "dict[_Flow, None]"
+    flows: dict[_Flow, None]
     holds: int = 0
     rate: int = 0
     """The speed at which the meter runs, which is the number of waiters attributed to each hold."""
@@ -92,12 +92,12 @@ class _Queue(Struct, gc=False, eq=False):
     semaphores: list[tuple[Claim, _Pool]]
     """The pools of slots that these waiters want. The history does not say whether all slots were taken."""
     waiters: OrderedDict[Span, None]
-    followers: "dict[_Queue, None]"
+    followers: dict[_Queue, None]
     """The queues that must be attributed again when a waiter leaves this one."""
     joins: Sequence[_Pool] = ()
     contends: Sequence[_Pool] = ()
     """The pools in `conflicts` and `semaphores`."""
-    chain: "Sequence[_Queue]" = ()
+    chain: Sequence[_Queue] = ()
     """While it has waiters, this is the queue itself, followed by the queues ahead that decide its attribution."""
     flow: _Flow | None = None
     weight: int = 0
@@ -109,7 +109,7 @@ class _Queue(Struct, gc=False, eq=False):
     def in_the_way(self) -> list[tuple[Claim, _Pool]]:
         return [pair for pair in self.conflicts if pair[1].holds] or [pair for pair in self.semaphores if pair[1].holds]
 
-    def oldest_ahead(self, passed: "Container[_Queue]") -> "_Queue | None":
+    def oldest_ahead(self, passed: Container[_Queue]) -> _Queue | None:
         """Returns the queue of the oldest contending waiter that arrived no later than the first in this queue."""
         since_ms, oldest = next(iter(self.waiters)).began_ms, None
         for pool in self.contends:
@@ -130,7 +130,7 @@ class _Moments(Struct, gc=False):
     """The sums of the first 0, 1, 2 and so on of those times."""
 
     @classmethod
-    def of(cls, times: list[int]) -> "_Moments":
+    def of(cls, times: list[int]) -> _Moments:
         times.sort()  # The history is almost in order already, so this takes linear time.
         return cls(times, [0, *accumulate(times)])
 

@@ -33,7 +33,7 @@ class Contention(Struct, gc=False):
     def rank(self) -> tuple[int, str, bool]:
         return -self.waited_ms, self.name, self.tree
 
-    def add(self, other: "Contention") -> None:
+    def add(self, other: Contention) -> None:
         self.waited_ms += other.waited_ms
         self.waits += other.waits
         self.longest_wait_ms = max(self.longest_wait_ms, other.longest_wait_ms)

@@ -18,7 +18,7 @@ class Claim(Struct, frozen=True, gc=False):
     """EXCLUSIVE, SHARED or SLOTS."""
     tree: bool = False
 
-    def contends_with(self, other: "Claim") -> bool:
+    def contends_with(self, other: Claim) -> bool:
         """Returns whether one claim can make the other wait, as is the case for two claims on a semaphore's slots."""
         if self.mode == other.mode == pb.SHARED:
             return False

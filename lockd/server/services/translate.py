@@ -112,7 +112,7 @@ def digest(message: Message) -> bytes:
 
 
 @cache
-def _digest_prefix(descriptor: Any) -> "hashlib.blake2b":
+def _digest_prefix(descriptor: Any) -> hashlib.blake2b:
     return hashlib.blake2b(f"{descriptor.name}\n".encode(), digest_size=16)
 
 

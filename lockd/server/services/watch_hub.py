@@ -18,7 +18,7 @@ from lockd.serving.errors import Reason, Refused
 class Watcher:
     """Queues the events of one watch on a prefix, in order, until they are sent or the watch fails."""
 
-    def __init__(self, hub: "WatchHub", prefix: str, from_revision: int) -> None:
+    def __init__(self, hub: WatchHub, prefix: str, from_revision: int) -> None:
         self.prefix = prefix
         self._hub, self._from = hub, from_revision
         self._waiting: list[Event] = []
@@ -70,7 +70,7 @@ class Watcher:
         """
         return self._hub.revision - self._reported > self._hub.retained_max // 2
 
-    def replay(self, retained: "deque[Event]", skipped: int) -> None:
+    def replay(self, retained: deque[Event], skipped: int) -> None:
         """Queues the retained events that match the prefix, except the first `skipped`. This may scan thousands of
         events.
         """

@@ -34,7 +34,7 @@ class _Group:
     """Contains the calls that will go on together."""
 
     timer: asyncio.TimerHandle
-    calls: "list[asyncio.Future[None]]" = field(default_factory=list)
+    calls: list[asyncio.Future[None]] = field(default_factory=list)
     polls: int = 0
     idle_polls: int = 0
 
@@ -67,7 +67,7 @@ class Gathering:
         else:
             self._overlaps = min(self._overlaps + 1, GROUP_MAX * OVERLAPS_PER_PLACE)
 
-    def join(self, on_end: Callable[[Any], None]) -> "asyncio.Future[None] | None":
+    def join(self, on_end: Callable[[Any], None]) -> asyncio.Future[None] | None:
         """Adds a call, and returns the future that it must await, or None if it may go on at once.
 
         `on_end` registers a callback for the moment when the call has ended and its response has been sent.
@@ -115,7 +115,7 @@ class Gathering:
         asyncio.get_running_loop().call_soon(_wake, group.calls)
 
 
-def _wake(calls: "list[asyncio.Future[None]]") -> None:
+def _wake(calls: list[asyncio.Future[None]]) -> None:
     for released in calls:
         if not released.done():  # Its caller may have gone.
             released.set_result(None)

@@ -56,7 +56,7 @@ class CallMetrics:
         Counting is deferred until flush(), unless tracing is on, because a span must be emitted when its call ends.
         """
 
-    def measure(self, method: str, *disconnects: type[BaseException]) -> "CallTimer":
+    def measure(self, method: str, *disconnects: type[BaseException]) -> CallTimer:
         """Returns a context manager that measures one call.
 
         The exceptions in `disconnects` mean that the caller left.
@@ -124,7 +124,7 @@ class CallTimer:
         self._response = response
         return response
 
-    def __enter__(self) -> "CallTimer":
+    def __enter__(self) -> CallTimer:
         return self
 
     def __exit__(

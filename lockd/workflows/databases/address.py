@@ -79,7 +79,7 @@ class Address:
             raise BadAddress(f"{what} must name a server, not a database: mysql://USER:PASSWORD@HOST:PORT/")
         return address
 
-    def with_name(self, name: str, like: "Address | None" = None) -> Self:
+    def with_name(self, name: str, like: Address | None = None) -> Self:
         """Returns the address of another database on the same server or in the same folder. Raises BadAddress.
 
         A SQLite file gets the extension of `like`, or else that of this address.

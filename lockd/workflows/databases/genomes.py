@@ -50,7 +50,7 @@ class Genome:
     genebuild: str
     details: Details | None
 
-    def change_from(self, old: "Genome") -> str:
+    def change_from(self, old: Genome) -> str:
         """Returns the type of the event for the difference. A value that was not recorded counts as unchanged."""
         changed = set()
         if self.details and old.details:

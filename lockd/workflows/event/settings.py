@@ -37,7 +37,7 @@ class Settings:
     """All of the service's raw settings, some of which have passwords."""
 
     @classmethod
-    def of(cls, values: Mapping[str, Any]) -> "Settings":
+    def of(cls, values: Mapping[str, Any]) -> Settings:
         """Validates the settings and reads the lookup files. Raises BadSetting."""
         event_uri = get_text(values, "event_uri")
         if event_uri and not event_uri.startswith(("http://", "https://")):

@@ -45,7 +45,7 @@ class DatabaseName:
     division: str = ""
 
     @classmethod
-    def parse(cls, text: str) -> "DatabaseName":
+    def parse(cls, text: str) -> DatabaseName:
         """Splits a database name into its parts. Raises BadName if it is not an Ensembl name."""
         if found := _SINGLE_SPECIES.fullmatch(text):
             return cls(

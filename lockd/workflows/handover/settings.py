@@ -133,7 +133,7 @@ class Settings:
         return tuple(store for store in (self.job_store, self.metadata_store) if store)
 
     @classmethod
-    def of(cls, values: Mapping[str, Any], folder: Path) -> "Settings":
+    def of(cls, values: Mapping[str, Any], folder: Path) -> Settings:
         """Reads and validates the settings. Raises BadSetting or BadAddress.
 
         `folder` holds lockd's own metadata database, unless meta_uri or jobs_uri names another one.

@@ -30,7 +30,7 @@ class Plan:
     """The service's setting, if a locked database kept the submission from checking it."""
 
     @classmethod
-    def of(cls, settings: Settings, spec: Mapping[str, Any]) -> "Plan":
+    def of(cls, settings: Settings, spec: Mapping[str, Any]) -> Plan:
         source, target = Address.parse(spec["src_uri"], "src_uri"), Address.parse(spec["tgt_uri"], "tgt_uri")
         name = DatabaseName.parse(source.name)
         has_metadata = not spec["GRCh37"]

@@ -20,7 +20,7 @@ On a busy machine, any number would otherwise pile up, and delay the renewal of 
 class Slot:
     """One claimed job's share of a process's capacity."""
 
-    def __init__(self, slots: "Slots", lane: str, group: str) -> None:
+    def __init__(self, slots: Slots, lane: str, group: str) -> None:
         self.slots, self.lane, self.group = slots, lane, group
         self.is_active = False
         self.is_needed = True

@@ -25,14 +25,14 @@ class Trace(msgspec.Struct, frozen=True):
     steps: dict[str, StepTime] = {}
     locks: tuple[str, ...] = ()
 
-    def begin(self, step: str, now_ms: int) -> "Trace":
+    def begin(self, step: str, now_ms: int) -> Trace:
         """Records the start of a step. A step that resumes after a crash keeps its first start."""
         return Trace({step: StepTime(now_ms)} | self.steps, self.locks)
 
-    def end(self, step: str, now_ms: int) -> "Trace":
+    def end(self, step: str, now_ms: int) -> Trace:
         return Trace(self.steps | {step: StepTime(self.steps[step].began_ms, now_ms)})
 
-    def only(self, steps: Collection[str]) -> "Trace":
+    def only(self, steps: Collection[str]) -> Trace:
         """Forgets the times of all other steps, which a retry will run again."""
         return Trace({name: time for name, time in self.steps.items() if name in steps})
 

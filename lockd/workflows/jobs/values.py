@@ -98,7 +98,7 @@ class Job:
         position = max((place for place, name in enumerate(names, 1) if name in self.done), default=0)
         return names[position:]
 
-    def step_states(self, names: Sequence[str]) -> tuple["StepState", ...]:
+    def step_states(self, names: Sequence[str]) -> tuple[StepState, ...]:
         """Describes the workflow's steps, except those that were added after the job had passed their place."""
         times = self.trace.steps
         own = [*(name for name in names if name in self.done), *self.remaining_steps(names)]

@@ -15,7 +15,7 @@ from lockd_client._config.settings import ClientArguments, Settings
 from lockd_client._holds.lock_base import shallow_copy
 from lockd_client._holds.session_state import Driver
 
-_originals: dict[object, "_Picklable"] = {}
+_originals: dict[object, _Picklable] = {}
 
 
 def portable_arguments(given: ClientArguments, settings: Settings, timeout: float) -> dict[str, Any]:

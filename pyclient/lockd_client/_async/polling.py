@@ -35,7 +35,7 @@ _callbacks: weakref.WeakSet[Callable[[], None]] = weakref.WeakSet()
 class _LoopPoller:
     """Polls on one event loop. It must not refer to that loop, or the loop would never be collected."""
 
-    reader: "_LoopPoller | None" = None
+    reader: _LoopPoller | None = None
 
     def __init__(self) -> None:
         self.poller = poller.current()

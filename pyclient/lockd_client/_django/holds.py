@@ -39,13 +39,13 @@ class Scope(NamedTuple):
     tree: bool
     shared: bool
 
-    def contains(self, other: "Scope") -> bool:
+    def contains(self, other: Scope) -> bool:
         return other.name.startswith(self.name) if self.tree else (other.name, other.tree) == (self.name, False)
 
-    def satisfies(self, other: "Scope") -> bool:
+    def satisfies(self, other: Scope) -> bool:
         return self.contains(other) and (other.shared or not self.shared)
 
-    def conflicts_with(self, other: "Scope") -> bool:
+    def conflicts_with(self, other: Scope) -> bool:
         return (self.contains(other) or other.contains(self)) and not (self.shared and other.shared)
 
 

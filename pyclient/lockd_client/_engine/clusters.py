@@ -44,7 +44,7 @@ class Report:
     is_misplaced: bool
 
     @classmethod
-    def of(cls, status: lockd_pb2.StatusResponse) -> "Report":
+    def of(cls, status: lockd_pb2.StatusResponse) -> Report:
         return cls(
             id=status.cluster_id,
             lineage=frozenset(filter(None, (status.cluster_id, *status.restored_from))),

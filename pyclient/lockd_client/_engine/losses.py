@@ -101,7 +101,7 @@ class Setbacks(NamedTuple):
             endpoints.setdefault(error, []).append(endpoint)
         return "; ".join(f"{', '.join(affected)}: {error}" for error, affected in endpoints.items())
 
-    def with_failure(self, failure: Failure, time: float) -> "Setbacks":
+    def with_failure(self, failure: Failure, time: float) -> Setbacks:
         """Adds a failed attempt. The engine reports a broken link twice, for a call on it and for a waiting call."""
         others = [each for each in self.errors if each[0] != failure.endpoint]
         failures = self.failures + (time != self.failed_at)

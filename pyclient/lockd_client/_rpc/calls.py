@@ -87,7 +87,7 @@ class Call[T]:
     def repeat(self) -> Repeat:
         return self.method.repeat
 
-    def issued_at(self, time: float) -> "Call[T]":
+    def issued_at(self, time: float) -> Call[T]:
         """Records when the token or session in this call was requested, and returns the call.
 
         A new cluster reuses the same numbers. So the call is not sent if the client has switched to a new cluster since

@@ -53,7 +53,7 @@ class ThreadAgents:
         label, reference = self.label(), weakref.ref(self._agent())
         return lambda: (agent := reference()) is not None and agent.is_running(label)
 
-    def _agent(self) -> "_ThreadAgent":
+    def _agent(self) -> _ThreadAgent:
         if type(self._local) is not threading.local:  # gevent has replaced it. Greenlets must not share a label.
             self._local = threading.local()
         if not hasattr(self._local, "agent"):

@@ -97,7 +97,7 @@ class CronSchedule(NamedTuple):
         times = sorted(60 * hour + minute for hour in found.hours for minute in found.minutes)
         return 60 * min(60, *(later - earlier for earlier, later in pairwise([*times, times[0] + 24 * 60])))
 
-    def has_same_times(self, other: "CronSchedule") -> bool:
+    def has_same_times(self, other: CronSchedule) -> bool:
         """Returns whether both expressions match the same local times."""
         return self.fields == other.fields or _matches(self.fields) == _matches(other.fields)
 

@@ -28,7 +28,7 @@ Kwargs = dict[str, Any]
 Method = Callable[..., Any]
 
 _log = logging.getLogger("lockd_client.celery")
-_current: ContextVar["Call | None"] = ContextVar("lockd_task_call", default=None)
+_current: ContextVar[Call | None] = ContextVar("lockd_task_call", default=None)
 _wrappers: weakref.WeakSet[Method] = weakref.WeakSet()
 """The methods that `wrap_overrides()` leaves as they are."""
 
@@ -60,7 +60,7 @@ class Call:
         """The exception that postponed or dropped the message. An override cannot suppress it."""
 
     @contextmanager
-    def opened(self) -> Iterator["Call"]:
+    def opened(self) -> Iterator[Call]:
         """Makes this the current call, and releases its locks after the block."""
         token = _current.set(self)
         try:

@@ -39,12 +39,12 @@ class QueuedMessage:
     is_retry: bool = False
 
     @classmethod
-    def of(cls, holder: Holder) -> "QueuedMessage":
+    def of(cls, holder: Holder) -> QueuedMessage:
         get = holder.metadata.get
         times = float(get("eta", 0.0)), float(get("expires", math.inf))
         return cls(get(TASK_ID, ""), get("message_id", ""), get("queue", ""), *times, bool(get("is_retry")))
 
-    def covers(self, later: "QueuedMessage") -> bool:
+    def covers(self, later: QueuedMessage) -> bool:
         """Returns whether this message is due soon enough, and expires late enough, to do the work of a later one."""
         now = time.time()
         due = max(now, later.eta)

@@ -8,7 +8,7 @@ from typing import Any
 from lockd_client.celery._delivery import MESSAGE_ID, STAND_IN, stand_in_expiry
 
 _log = logging.getLogger("lockd_client.celery")
-_requests: "weakref.WeakKeyDictionary[Any, weakref.WeakValueDictionary[str, Any]]" = weakref.WeakKeyDictionary()
+_requests: weakref.WeakKeyDictionary[Any, weakref.WeakValueDictionary[str, Any]] = weakref.WeakKeyDictionary()
 """For each task, the latest request with each task ID that has arrived over the present connection to the broker."""
 
 

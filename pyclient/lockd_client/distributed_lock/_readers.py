@@ -18,7 +18,7 @@ class Reader(NamedTuple):
     name: str
     thread: threading.Thread
     hold: Hold
-    lock: "weakref.ref[Any]"
+    lock: weakref.ref[Any]
 
 
 readers: dict[Hold, Reader] = {}

@@ -71,7 +71,7 @@ class SqlFence:
 
     def check(
         self,
-        connection: "Connection | Session | scoped_session[Any]",
+        connection: Connection | Session | scoped_session[Any],
         name: str,
         token: int,
         *,

@@ -102,7 +102,7 @@ def test_tooz_driver_passes_the_upstream_election_tests(
     check_passed(result_of(name))
 
 
-def done(*_: object) -> "coordination.CoordinatorResult[None]":
+def done(*_: object) -> coordination.CoordinatorResult[None]:
     future: concurrent.futures.Future[None] = concurrent.futures.Future()
     future.set_result(None)
     return coordination.CoordinatorResult(future)

@@ -236,7 +236,7 @@ def test_fencing_token_check_that_waits_for_a_file_writer_with_a_higher_token_is
             stale.result(TIMEOUT_S)
 
 
-def run(program: str, path: Path) -> "subprocess.Popen[str]":
+def run(program: str, path: Path) -> subprocess.Popen[str]:
     """Runs a script in a new interpreter, because this one may have threads and must not be forked."""
     opening = "import os, signal, sys\nfrom lockd_client.fence.file import *\nfence = FileFence(sys.argv[1])\n"
     command = [sys.executable, "-c", opening + textwrap.dedent(program), str(path)]

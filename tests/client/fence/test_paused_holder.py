@@ -57,7 +57,7 @@ class Paused:
 
     name: str
     resource: dict[str, Any]
-    process: "subprocess.Popen[str]"
+    process: subprocess.Popen[str]
     token: int = 0
 
     @property

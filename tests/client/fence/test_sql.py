@@ -275,7 +275,7 @@ def test_without_sqlalchemy_the_error_names_the_extra():
 
 
 @contextmanager
-def in_a_thread(work: Callable[[], None]) -> Iterator["Future[None]"]:
+def in_a_thread(work: Callable[[], None]) -> Iterator[Future[None]]:
     with ThreadPoolExecutor(1) as pool:
         yield pool.submit(work)
 

@@ -174,7 +174,7 @@ class Project:
         with path.open("a") as file:
             file.write(f"{text}\n")
 
-    def start(self, *module_and_arguments: str) -> "subprocess.Popen[str]":
+    def start(self, *module_and_arguments: str) -> subprocess.Popen[str]:
         """Starts `python -m ...` in the project, with its output and errors in one pipe."""
         return subprocess.Popen(
             [sys.executable, "-m", *module_and_arguments],
@@ -195,7 +195,7 @@ class Project:
         return [line.split() for line in path.read_text().split("\n")[:-1]] if path.exists() else []
 
 
-def finish(process: "subprocess.Popen[str]", code: int = 0) -> str:
+def finish(process: subprocess.Popen[str], code: int = 0) -> str:
     """Waits for a process, checks its exit code, and returns its output."""
     try:
         output, _ = process.communicate(timeout=TIMEOUT_S)

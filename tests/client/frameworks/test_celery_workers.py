@@ -72,7 +72,7 @@ class Processes:
         self.project = project
         self.started: list[subprocess.Popen[bytes]] = []
 
-    def start(self, *arguments: str) -> "subprocess.Popen[bytes]":
+    def start(self, *arguments: str) -> subprocess.Popen[bytes]:
         command = [sys.executable, "-m", "celery", "--app", "tasks", *arguments, "--loglevel", "INFO"]
         with (self.project.folder / f"log-{len(self.started)}").open("wb") as log:
             process = subprocess.Popen(
@@ -86,17 +86,17 @@ class Processes:
         self.started.append(process)
         return process
 
-    def worker(self) -> "subprocess.Popen[bytes]":
+    def worker(self) -> subprocess.Popen[bytes]:
         quiet = ("--without-gossip", "--without-mingle", "--without-heartbeat")
         return self.start("worker", "--pool", "prefork", "--concurrency", "4", "-n", f"w{len(self.started)}", *quiet)
 
-    def beat(self, *arguments: str) -> "subprocess.Popen[bytes]":
+    def beat(self, *arguments: str) -> subprocess.Popen[bytes]:
         return self.start("beat", "--schedule", f"schedule-{len(self.started)}", *arguments)
 
-    def log(self, process: "subprocess.Popen[bytes]") -> str:
+    def log(self, process: subprocess.Popen[bytes]) -> str:
         return (self.project.folder / f"log-{self.started.index(process)}").read_text()
 
-    def kill(self, process: "subprocess.Popen[bytes]") -> None:
+    def kill(self, process: subprocess.Popen[bytes]) -> None:
         if process.returncode is None:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
@@ -192,7 +192,7 @@ def test_killed_workers_cause_no_overlap_and_lose_no_task_or_lock(celery: Proces
 def test_standby_celery_beat_sends_tasks_only_after_the_active_one_is_killed(
     celery: Processes, observer: LockdClient
 ) -> None:
-    def sent(beat: "subprocess.Popen[bytes]") -> int:
+    def sent(beat: subprocess.Popen[bytes]) -> int:
         return celery.log(beat).count("Sending due task reindex")
 
     beats = [celery.beat() for _ in range(2)]

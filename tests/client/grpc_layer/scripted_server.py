@@ -19,7 +19,7 @@ class Peer:
     def __init__(self, sock: socket.socket) -> None:
         self.socket = sock
 
-    def greet(self, **settings: int) -> "Peer":
+    def greet(self, **settings: int) -> Peer:
         """Reads the client's preface and settings, and sends the server's."""
         assert self._read(len(PREFACE)) == PREFACE
         self.next(SettingsFrame)

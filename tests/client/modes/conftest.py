@@ -21,11 +21,11 @@ def other(lockd_server: InProcessLockd) -> LockdClient:
 
 
 @pytest.fixture
-def in_thread(lockd_server) -> Iterator[Callable[..., "Future[Any]"]]:
+def in_thread(lockd_server) -> Iterator[Callable[..., Future[Any]]]:
     """Makes each call in a new thread, so that it is a separate agent."""
     pools: list[ThreadPoolExecutor] = []
 
-    def submit(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> "Future[Any]":
+    def submit(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Future[Any]:
         pools.append(ThreadPoolExecutor(1))
         return pools[-1].submit(function, *arguments, **keywords)
 

@@ -126,7 +126,7 @@ class Shell(Terminal):
             raise AssertionError(f"$ {step.typed}\nThe page shows:\n{step.shown}\nHere it is:\n{seen}") from error
         self.seen = len(self.text)
 
-    def __enter__(self) -> "Shell":
+    def __enter__(self) -> Shell:
         return self
 
     def __exit__(self, *error: object) -> None:

@@ -15,12 +15,12 @@ class StallFreeUvloop(StallFreeClock, uvloop.Loop):  # type: ignore[misc]  # uvl
 
     def call_later(  # type: ignore[override]  # A Timer is no TimerHandle.
         self, delay: float, callback: Callable[..., object], *args: Any, context: Any = None
-    ) -> "Timer":
+    ) -> Timer:
         return self.call_at(self.time() + delay, callback, *args, context=context)
 
     def call_at(  # type: ignore[override]  # A Timer is no TimerHandle.
         self, when: float, callback: Callable[..., object], *args: Any, context: Any = None
-    ) -> "Timer":
+    ) -> Timer:
         return Timer(self, when, lambda: callback(*args), context)
 
 

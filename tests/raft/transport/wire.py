@@ -132,13 +132,11 @@ class Raw:
         self._writer = writer
 
     @classmethod
-    async def dial(cls, link: TcpLink, tls: ssl.SSLContext | None = None) -> "Raw":
+    async def dial(cls, link: TcpLink, tls: ssl.SSLContext | None = None) -> Raw:
         return cls(*await asyncio.open_connection(*link._addresses[link._me], ssl=tls))
 
     @classmethod
-    async def authenticated(
-        cls, link: TcpLink, me: int, purpose: str = RAFT, tls: ssl.SSLContext | None = None
-    ) -> "Raw":
+    async def authenticated(cls, link: TcpLink, me: int, purpose: str = RAFT, tls: ssl.SSLContext | None = None) -> Raw:
         raw = await cls.dial(link, tls)
         handshake = DiallerHandshake(me=me, peer=link._me, secret=SECRET, purpose=purpose)
         try:

@@ -31,7 +31,7 @@ RSS_MAX = 1024 * 1024 * 1024
 @dataclass(frozen=True)
 class Phase:
     name: str
-    work: Callable[["Abuse"], Any]
+    work: Callable[[Abuse], Any]
     peers: bool = False
     open_files_max: int = 0
     """The node's limit on open files, or 0 to inherit this process's limit."""

@@ -223,7 +223,7 @@ def start_inside(data: Path, worker: ThreadPoolExecutor, *, turn: bool) -> dict[
 async def _take_a_turn(
     store: LevelStore, shelf: SnapshotDirectory, worker: ThreadPoolExecutor, found: dict[bytes, bytes], *, turn: bool
 ) -> dict[bytes, bytes]:
-    def offload(work: Callable[[], object]) -> "asyncio.Future[object]":
+    def offload(work: Callable[[], object]) -> asyncio.Future[object]:
         return asyncio.get_running_loop().run_in_executor(worker, work)
 
     link: Any = None  # there is nobody to reach

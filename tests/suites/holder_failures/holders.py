@@ -58,7 +58,7 @@ class Holder(ABC):
     has_time_limit: ClassVar[bool] = False
     has_running_command: ClassVar[bool] = True
     locks: list[str]
-    process: "subprocess.Popen[bytes]"
+    process: subprocess.Popen[bytes]
 
     def __init__(self, setting: Setting) -> None:
         self.setting = setting

@@ -110,7 +110,7 @@ class Comparison:
         self.answers: Counter[tuple[str, str]] = Counter()
         """How often each call gave each answer."""
 
-    def __enter__(self) -> "Comparison":
+    def __enter__(self) -> Comparison:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -60,7 +60,7 @@ class Disk:
             else:
                 self.records[key] = value
 
-    def view(self) -> "View":
+    def view(self) -> View:
         return View(dict(self.records))
 
     def _delay(self) -> float:

@@ -41,7 +41,7 @@ STRAGGLERS_S = 1.5
 class Mistakes:
     """Makes one mistake at a time in a simulation."""
 
-    def __init__(self, simulation: "Simulation") -> None:
+    def __init__(self, simulation: Simulation) -> None:
         self._sim, self._world, self._network = simulation, simulation.world, simulation.network
         self._nodes, self._counts = simulation.nodes, simulation.referee.counts
         self._rng = Random(simulation.seed)

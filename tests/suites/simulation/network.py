@@ -76,37 +76,37 @@ class Network:
 
     # -- links between nodes
 
-    def node_is_up(self, node: "SimNode") -> None:
+    def node_is_up(self, node: SimNode) -> None:
         for peer in self.nodes.values():
             if peer is not node:
                 self._world.later(self._rng.uniform(0.001, 0.1), self._connect, node, peer)
                 self._world.later(self._rng.uniform(0.001, 0.1), self._connect, peer, node)
 
-    def node_is_dead(self, node: "SimNode") -> None:
+    def node_is_dead(self, node: SimNode) -> None:
         for peer in self.nodes.values():
             if peer is not node and peer.process.alive:
                 self._world.later(self._rng.uniform(0.001, 0.2), self._disconnect, peer, node)
         for call in [call for call in self.calls if call.node is node]:
             call.node_died()
 
-    def _connect(self, node: "SimNode", peer: "SimNode") -> None:
+    def _connect(self, node: SimNode, peer: SimNode) -> None:
         if node.process.alive and peer.process.alive and node.knows(peer) and peer.knows(node):
             node.link.connections[peer.id] = self.next_connection()
             node.process.call(node.replica.link_up, peer.id)
 
-    def _disconnect(self, node: "SimNode", peer: "SimNode") -> None:
+    def _disconnect(self, node: SimNode, peer: SimNode) -> None:
         if node.process.alive and not peer.process.alive and node.link.connections.pop(peer.id, 0):
             node.process.call(node.replica.link_down, peer.id)
             if (node.name, peer.name) not in self.cut:
                 node.process.call(node.replica.link_refused, peer.id)
 
-    def stall(self, source: "SimNode", target: "SimNode") -> None:
+    def stall(self, source: SimNode, target: SimNode) -> None:
         """Holds back the frames of this connection until the next one from source has delivered a frame."""
         if connection := source.link.connections.get(target.id):
             self._stalled[source.id, target.id] = Stalled(connection)
             self._world.later(self._rng.uniform(0.1, 2.0), self._connect, source, target)
 
-    def arrive(self, source: "SimNode", target: "SimNode", connection: int, data: bytes) -> None:
+    def arrive(self, source: SimNode, target: SimNode, connection: int, data: bytes) -> None:
         if not target.knows(source):
             return
         stalled = self._stalled.get((source.id, target.id))
@@ -127,7 +127,7 @@ def kind_of(data: bytes) -> str:
 class SimLink:
     """A node's end of the network. It implements lockd.raft.ports.PeerLink."""
 
-    def __init__(self, network: Network, node: "SimNode") -> None:
+    def __init__(self, network: Network, node: SimNode) -> None:
         self._network, self._node = network, node
         self.connections: dict[int, int] = {}
 

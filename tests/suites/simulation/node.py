@@ -241,7 +241,7 @@ class SimNode:
             self.kill()
             self.boot(frozenset(self.replica.members.config.voters) | {self.id})
 
-    def knows(self, peer: "SimNode") -> bool:
+    def knows(self, peer: SimNode) -> bool:
         """Returns whether this node's cluster.yml lets it talk to a peer."""
         return not self.stale_file or peer.id in self.stale_file
 

@@ -318,7 +318,7 @@ class Referee:
         if problem := self.stops.problem():
             raise Violation(problem)
 
-    def acknowledged(self, token: int, node: "SimNode") -> None:
+    def acknowledged(self, token: int, node: SimNode) -> None:
         """Checks a grant that is about to leave a node: it must be on the disks of a majority."""
         if node.is_foreign:
             raise Violation(f"node {node.id} granted token {token} from the data directory of another cluster")
@@ -398,7 +398,7 @@ def _history(view: HistoryView, since_ms: int) -> dict[bytes, bytes]:
     return found
 
 
-def _is_on_disk(node: "SimNode", index: int, since: float) -> bool:
+def _is_on_disk(node: SimNode, index: int, since: float) -> bool:
     """Returns whether the node's disk has the entry.
 
     A lost disk counts if the leader still accepted messages from the node's previous process after that moment. It does

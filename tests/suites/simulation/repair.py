@@ -19,7 +19,7 @@ DECIDE_AFTER_S = 4.0
 class Repairer:
     """Empties the nodes that are outvoted, and decides the disputes that the nodes cannot."""
 
-    def __init__(self, simulation: "Simulation", may_act: Callable[[], bool]) -> None:
+    def __init__(self, simulation: Simulation, may_act: Callable[[], bool]) -> None:
         self._sim, self._world, self._may_act = simulation, simulation.world, may_act
         self._taint, self._counts = simulation.referee.taint, simulation.referee.counts
         self._waiting_since = self._world.now

@@ -102,7 +102,7 @@ class FaultMix:
     """The operator's mistakes. By default the seed chooses three."""
 
     @classmethod
-    def drawn(cls, rng: Random) -> "FaultMix":
+    def drawn(cls, rng: Random) -> FaultMix:
         return cls(
             clients=rng.choice((2, 4, 6)),
             compact_entries=rng.choice((8, 20, 60)),

@@ -32,30 +32,30 @@ class Taint:
         self.is_accepted = False
         """Whether the operator had to keep a damaged state, so that the sound ones are now the wrong ones."""
 
-    def damage_memory(self, node: "SimNode") -> None:
+    def damage_memory(self, node: SimNode) -> None:
         """Edits the state of a running node. A crash may undo that."""
         node.replica.state.put_entry(STRAY)
         node.replica.is_tainted = True
         self._mark(node)
 
-    def damage_store(self, node: "SimNode") -> None:
+    def damage_store(self, node: SimNode) -> None:
         """Edits the stored state of a node that is down. Half the time, no count of rows gives the damage away."""
         node.disk.land(dict([codec.encode_change(Change("registry", STRAY.id, STRAY))]))
         if len(node.disk.records) % 2:
             node.disk.land({row_count.KEY: None})
         self._mark(node)
 
-    def _mark(self, node: "SimNode") -> None:
+    def _mark(self, node: SimNode) -> None:
         node.disk.records[TAINTED] = b"1"
         self.nodes.add(node.id)
         self._counts["damaged"] += 1
 
-    def overrule(self, node: "SimNode") -> None:
+    def overrule(self, node: SimNode) -> None:
         """Lets a sound node count as tainted, because the operator has decided a dispute against it."""
         node.replica.is_tainted = True
         self._mark(node)
 
-    def resolve(self, replica: "WatchedReplica", keep: "WatchedReplica") -> None:
+    def resolve(self, replica: WatchedReplica, keep: WatchedReplica) -> None:
         """Tells a node whose state the operator keeps. Only accepting a damaged state may clear an outvoted node."""
         replica.divergence.resolve(keep.me)
         if (keep.is_tainted or self.is_accepted) and replica.was_outvoted and not replica.divergence.is_outvoted:
@@ -67,7 +67,7 @@ class Taint:
             state.drop_entry(STRAY)
             self._counts["healed"] += 1
 
-    def installed(self, replica: "WatchedReplica") -> None:
+    def installed(self, replica: WatchedReplica) -> None:
         """Records whether the snapshot that a node has just installed is damaged."""
         is_damaged = STRAY.id in replica.state.registry
         replica.is_tainted = is_damaged or replica.divergence.is_outvoted
@@ -76,7 +76,7 @@ class Taint:
         if is_damaged:
             self.nodes.add(replica.me)
 
-    def problem(self, replica: "WatchedReplica") -> str:
+    def problem(self, replica: WatchedReplica) -> str:
         """Returns what is wrong with a node's verdicts on itself and its peers, or an empty string."""
         divergence, me = replica.divergence, replica.me
         if not self.nodes and (divergence.mismatches or not divergence.is_trusted):

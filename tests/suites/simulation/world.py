@@ -30,7 +30,7 @@ class World:
         self.current: Process
         """The process that is running, or that ran last."""
 
-    def at(self, when: float, process: "Process | None", handle: Any) -> None:
+    def at(self, when: float, process: Process | None, handle: Any) -> None:
         heapq.heappush(self._due, (max(when, self.now), next(self._order), process, handle))
 
     def later(self, delay: float, callback: Callable[..., object], *args: object) -> None:
@@ -68,13 +68,13 @@ class Process:
         self.loop: Any = _Loop(self)
         world.processes.append(self)
 
-    def start(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+    def start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Starts a task. If it raises, the simulation ends with that error."""
         task: asyncio.Task[Any] = self.loop.create_task(work)
         task.add_done_callback(self._ended)
         return task
 
-    def _ended(self, task: "asyncio.Task[Any]") -> None:
+    def _ended(self, task: asyncio.Task[Any]) -> None:
         if not task.cancelled() and task.exception():
             self.world.failure = self.world.failure or task.exception()
 
@@ -165,10 +165,10 @@ class _Loop:
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         pass
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self._itself)
 
-    def create_task(self, coro: Any, **kwargs: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **kwargs: Any) -> asyncio.Task[Any]:
         task: asyncio.Task[Any] = asyncio.Task(coro, loop=self._itself, **kwargs)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -83,9 +83,7 @@ def python(modules: Sequence[str], environment: Mapping[str, str], family: int =
     return [sys.executable, "-I", "-S", str(HERE / "launcher.py"), _servers.address(modules, environment, family)]
 
 
-def start(
-    command: Sequence[str], modules: Sequence[str], *, family: int = 0, **options: Any
-) -> "subprocess.Popen[Any]":
+def start(command: Sequence[str], modules: Sequence[str], *, family: int = 0, **options: Any) -> subprocess.Popen[Any]:
     """Works like `subprocess.Popen`, but forks a plain `python -c` or `python -m` with these modules imported."""
     is_plain = tuple(command[:2]) in ((sys.executable, "-c"), (sys.executable, "-m"))
     if _servers is None or not (modules and is_plain and options.keys() <= SUPPORTED_OPTIONS):
@@ -105,14 +103,14 @@ def start(
 class Forked:
     """Combines a forked program's process ID and signals with its launcher's pipes and exit code."""
 
-    def __init__(self, launcher: "subprocess.Popen[Any]", pid: int) -> None:
+    def __init__(self, launcher: subprocess.Popen[Any], pid: int) -> None:
         self._launcher = launcher
         self.pid = pid
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._launcher, name)
 
-    def __enter__(self) -> "Forked":
+    def __enter__(self) -> Forked:
         return self
 
     def __exit__(self, *error: Any) -> None:

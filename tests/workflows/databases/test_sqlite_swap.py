@@ -35,7 +35,7 @@ def make(path: Path, content: str, journal: str = "DELETE", page_size: int = 409
     return Address.of(f"sqlite:///{path}")
 
 
-def connect(path: Path) -> "closing[sqlite3.Connection]":
+def connect(path: Path) -> closing[sqlite3.Connection]:
     return closing(sqlite3.connect(path, timeout=0, isolation_level=None))
 
 

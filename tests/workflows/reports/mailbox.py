@@ -14,7 +14,7 @@ HANG_UP = "hang up"
 
 
 class _Session(socketserver.StreamRequestHandler):
-    server: "Mailbox"
+    server: Mailbox
 
     def handle(self) -> None:
         self._recipient, self._is_encrypted, self._is_logged_in = "", False, False

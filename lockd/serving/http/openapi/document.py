@@ -93,7 +93,7 @@ def document(api: Api) -> JsonObject:
     }
 
 
-def _operation(protocol: FileDescriptor, route: Route, schemas: "_Schemas") -> JsonObject:
+def _operation(protocol: FileDescriptor, route: Route, schemas: _Schemas) -> JsonObject:
     method = protocol.services_by_name[route.service].methods_by_name[route.call]
     description = COMMENTS.get(method.full_name, "")
     fields = [field for field in method.input_type.fields if field.message_type is None]
@@ -119,12 +119,12 @@ def _operation(protocol: FileDescriptor, route: Route, schemas: "_Schemas") -> J
     return operation
 
 
-def _parameter(field: FieldDescriptor, where: str, schemas: "_Schemas") -> JsonObject:
+def _parameter(field: FieldDescriptor, where: str, schemas: _Schemas) -> JsonObject:
     name = field.name if where == "path" else field.json_name
     return parameter(name, where, schemas.for_field(field), COMMENTS.get(field.full_name, ""))
 
 
-def _response(method: MethodDescriptor, schemas: "_Schemas") -> JsonObject:
+def _response(method: MethodDescriptor, schemas: _Schemas) -> JsonObject:
     message_schema = schemas.response(method.output_type)
     if method.server_streaming:
         id = ", and the event's ID is its `revision`" if "revision" in method.output_type.fields_by_name else ""

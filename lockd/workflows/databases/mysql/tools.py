@@ -39,7 +39,7 @@ class Client:
     """A running process of the MySQL or MariaDB command-line client."""
 
     def __init__(
-        self, address: Address, process: "subprocess.Popen[bytes]", errors: IO[bytes], script: bytes = b""
+        self, address: Address, process: subprocess.Popen[bytes], errors: IO[bytes], script: bytes = b""
     ) -> None:
         self._address, self._process, self._errors, self._script = address, process, errors, script
         self._connection_id: int | None = None
