@@ -313,7 +313,7 @@ def waiting(folder: Path, options: Options) -> str:
         return table([f"{clients:,} clients, TTL {ttl_s} s", *kinds, "ratio"], rows)
 
 
-Fault = Callable[[int], contextlib.AbstractContextManager[object]]
+type Fault = Callable[[int], contextlib.AbstractContextManager[object]]
 
 
 def timed_break(cluster: Cluster, fault: Fault) -> tuple[float, bool]:

@@ -62,7 +62,7 @@ FILES = {
     "snapshots": "snapshots/*",
 }
 
-Step = Callable[[], object]
+type Step = Callable[[], object]
 
 
 class Traffic:

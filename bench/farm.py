@@ -28,7 +28,7 @@ CLIENTS_PER_WORKER = 2000
 START_WITHIN_S = 60.0
 """The time limit for one client to connect and take its lock."""
 
-Condition = Callable[[], str]
+type Condition = Callable[[], str]
 """A function that returns "held", "lost", or "suspended" if the lock is held but its renewal was once overdue."""
 
 

@@ -22,7 +22,7 @@ from bench.figures import Series, table
 from lockd_client import AsyncLockdClient, LockdClient, LockdError, LockTimeout, Slots
 from tests.support.cluster import Cluster, running
 
-Shape = Callable[[int], list[str | tuple[str, bool] | Slots]]
+type Shape = Callable[[int], list[str | tuple[str, bool] | Slots]]
 
 SHAPES: dict[str, Shape] = {
     "shared lock and slot": lambda _: [("farm/input", True), Slots("farm/gpu", 8)],

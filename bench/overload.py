@@ -43,7 +43,7 @@ UNTIL_DEADLINE = "gRPC with ids, until a deadline"
 DEADLINE_MAX_S = 120
 """With a longer deadline, the queue would outgrow a node's default limit of 10,000 waiters."""
 
-Attempt = Callable[[str], Awaitable[bool]]
+type Attempt = Callable[[str], Awaitable[bool]]
 """Waits for the named lock and releases it. It returns whether it got the lock."""
 
 

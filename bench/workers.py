@@ -13,13 +13,13 @@ from msgspec import Struct
 
 EXIT_WITHIN_S = 10.0
 
-NameOf = Callable[[int, int], str]
+type NameOf = Callable[[int, int], str]
 """A function that names the lock to take, given the caller's number and its count of earlier pairs."""
 
-Hold = Callable[[str], AbstractContextManager[object]]
+type Hold = Callable[[str], AbstractContextManager[object]]
 """A function whose result holds the named lock for the length of a `with` block."""
 
-Connect = Callable[[], AbstractContextManager[Hold]]
+type Connect = Callable[[], AbstractContextManager[Hold]]
 """A function that opens a blocking client. It must be picklable, because a worker calls it."""
 
 

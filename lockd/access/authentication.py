@@ -8,8 +8,8 @@ from lockd.pki.names import CLIENT
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.identity import Certificate, Identity, secret_of
 
-IsNode = Callable[[frozenset[str]], bool]
-CatchUp = Callable[[], Awaitable[bool]]
+type IsNode = Callable[[frozenset[str]], bool]
+type CatchUp = Callable[[], Awaitable[bool]]
 
 
 class Authentication:

@@ -11,7 +11,7 @@ BARRIER_S = 1.0
 INTERVAL_S = 0.02
 """The minimum pause between two barriers, so that callers with invalid tokens cannot flood the Raft log."""
 
-PassBarrier = Callable[[float], Awaitable[object]]
+type PassBarrier = Callable[[float], Awaitable[object]]
 """Returns once the node has applied everything committed before the call. It takes a timeout in seconds,
 and may raise RaftError.
 """

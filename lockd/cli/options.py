@@ -13,8 +13,8 @@ from lockd.cli.connect import TIMEOUT_S, Cluster
 from lockd.cli.output.hints import LAST_MAX
 from lockd.cli.params import DURATION, DurationRange
 
-Command = Callable[..., Any]
-Decorator = Callable[[Command], Command]
+type Command = Callable[..., Any]
+type Decorator = Callable[[Command], Command]
 
 FORMATS = ("auto", "json", "text")  # A copy from lockd.logs.setup, which would load structlog for every command.
 LEVELS = ("debug", "info", "warning", "error")

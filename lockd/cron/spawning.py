@@ -23,7 +23,7 @@ import lockd_client
 from lockd.run.scheduler_link import Order
 from lockd.supervision import kernel
 
-Main = Callable[[list[str]], object]
+type Main = Callable[[list[str]], object]
 """A function like this runs the `lockd` command with some arguments, and raises SystemExit."""
 
 _CLIENT_PACKAGES = (

@@ -10,7 +10,7 @@ from functools import partial
 
 from lockd.history.recorder import History
 
-Change = Callable[[History], None]
+type Change = Callable[[History], None]
 Steps = Iterator[Change | None]
 """The generator that does a job's work."""
 

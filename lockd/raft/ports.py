@@ -104,5 +104,5 @@ class PeerLink(Protocol):
         """
 
 
-Offload = Callable[[Callable[[], object]], Awaitable[Any]]
+type Offload = Callable[[Callable[[], object]], Awaitable[Any]]
 """Runs a blocking function in the node's single worker thread."""

@@ -36,5 +36,5 @@ class Recorder(Protocol):
         """Returns the chunks that a peer's recorder has asked for, or None if the request is for a snapshot."""
 
 
-OpenRecorder = Callable[[State, WriteBatch, Callable[[], None]], Recorder]
+type OpenRecorder = Callable[[State, WriteBatch, Callable[[], None]], Recorder]
 """Creates a recorder from the replica's loaded state, its write batch, and a function that wakes it."""

@@ -15,7 +15,7 @@ RECONNECT_WITHIN_S = 2.0
 FORGET_S = RECORD_KEEP_MS / 1000
 """An abandoned call is remembered this long. After that, a delayed copy of its command is too old to take effect."""
 
-ProposeWithdrawal = Callable[[Key, CallId, Callable[[object], None]], None]
+type ProposeWithdrawal = Callable[[Key, CallId, Callable[[object], None]], None]
 """Proposes the withdrawal of one call of a request, and invokes the callback when that has been applied."""
 
 

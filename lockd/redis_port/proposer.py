@@ -23,7 +23,7 @@ WITHDRAWN_MAX = 10_000
 _NOT_RETRIED = b"\x01"
 """A stand-in for a request's digest. Unlike with GENERATED_DIGEST, the node does not retry it once it has expired."""
 
-Build = Callable[[c.CallId, c.Request], c.Command]
+type Build = Callable[[c.CallId, c.Request], c.Command]
 """Builds a command from its call ID and its request ID."""
 
 

@@ -15,7 +15,7 @@ CANCEL_WAIT_S = 5.0
 """The helper of a killed srun gets this long to have Slurm cancel the tasks."""
 _CANCEL_POLL_S = 0.02
 
-Finder = Callable[[], Sequence[Process]]
+type Finder = Callable[[], Sequence[Process]]
 
 
 def terminate(group: int, find: Finder) -> bool:

@@ -183,7 +183,7 @@ class Place(NamedTuple):
         return not self.is_under_way, number
 
 
-PlaceOf = Callable[[str, Mapping[str, Any], Mapping[str, Any]], Place]
+type PlaceOf = Callable[[str, Mapping[str, Any], Mapping[str, Any]], Place]
 """A function that returns a job's place, given its id, its spec and its memory. It must not block or raise."""
 
 

@@ -30,8 +30,8 @@ from lockd.raft.safeguards.problems import name_nodes
 
 log = structlog.get_logger("lockd.raft.founding")
 
-Send = Callable[[int, Content], None]
-Fetch = Callable[[int, SnapshotManifest], None]
+type Send = Callable[[int, Content], None]
+type Fetch = Callable[[int, SnapshotManifest], None]
 
 
 class RestoreBootstrap:

@@ -12,7 +12,7 @@ from lockd.raft.errors import LinkError
 NO_TLS: Final = "it does not speak TLS; is tls configured on every node?"
 ONLY_TLS: Final = "it speaks TLS and this node does not; is tls configured on every node?"
 
-Names = Callable[[int, frozenset[str], frozenset[str]], bool]
+type Names = Callable[[int, frozenset[str], frozenset[str]], bool]
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -31,7 +31,7 @@ PROBE_AFTER_S, DEAD_AFTER_S = 5, 15.0
 port. Otherwise a request from a host that has lost power would stay in its queue, and be granted the lock.
 """
 
-ProtocolFactory = Callable[[Callable[[], None]], asyncio.BaseProtocol]
+type ProtocolFactory = Callable[[Callable[[], None]], asyncio.BaseProtocol]
 """Creates the protocol of a connection. The protocol must call the given function when it loses the connection."""
 
 

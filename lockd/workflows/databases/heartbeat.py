@@ -34,7 +34,7 @@ class Progress(NamedTuple):
     unit: str = "tables"
 
 
-OnProgress = Callable[[Progress], None]
+type OnProgress = Callable[[Progress], None]
 
 
 def ignore_progress(_progress: Progress) -> None:

@@ -34,7 +34,7 @@ from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 
 DEFAULT_OPTIONS = CopyOptions()
-Check = Callable[[], None]
+type Check = Callable[[], None]
 
 
 def fingerprint_of(

@@ -19,7 +19,7 @@ from lockd.workflows.jobs.store import PAGE_MAX, REPORTS_MAX
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, TryAgain
 
-Reject = Callable[[Mapping[str, Any], str], None]
+type Reject = Callable[[Mapping[str, Any], str], None]
 """A callback that reports a rejected submission, given its fields and the reason."""
 
 THREADS = 16

@@ -26,7 +26,7 @@ from lockd.workflows.databases.mysql.tokens import (
 
 MERGE_ENGINE = "mrg_myisam"
 LOCAL_ENGINES = frozenset({"innodb", "myisam", "aria", "memory", "csv", "archive", "blackhole", "rocksdb", "tokudb"})
-"""The engines that keep a table's rows in the table itself. Others, such as FEDERATED, read and write them elsewhere."""
+"""Engines that keep a table's rows in the table itself. Others, such as FEDERATED, read and write them elsewhere."""
 NUMBERS = frozenset({"tinyint", "smallint", "mediumint", "int", "bigint", "decimal"})
 TIMES = frozenset({"date", "time", "datetime", "timestamp"})
 
