@@ -42,7 +42,8 @@ def test_worker_cannot_update_a_job_after_another_worker_claims_it(jobs: Jobs, r
     present.write({"done": ["first", "other"]})
     job = jobs.get("handover", "a")
     assert (job.done, job.message) == (("first", "other"), "one")
-    assert [report.message for report in jobs.reports("handover", "a")] == ["one"]
+    reports = [report.message.partition(",")[0] for report in jobs.reports("handover", "a")]
+    assert reports == ["one", "Interrupted"]
     assert jobs_to_stop(jobs.database, {ref.number: 5}) == {ref.number: False}
 
 
