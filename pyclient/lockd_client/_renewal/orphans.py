@@ -6,9 +6,9 @@ It leaves all other children alone, because the program may be about to ask for 
 import os
 import signal
 import sys
+import time
 from contextlib import suppress
 from io import FileIO  # A user's test may have mocked open().
-from time import sleep
 
 from lockd_client._runtime import greenlets
 
@@ -16,6 +16,8 @@ if sys.platform == "linux":
     import posix  # gevent and eventlet patch the functions of `os` to let other greenlets run.
 
 COLLECT_EVERY_S = 0.1
+CPU_SHARE_MAX = 0.01
+"""The program may leave thousands of other zombies, and each round has to look at all of them."""
 _BLOCKED_FIELD = 29  # in /proc/PID/stat, counted from the one after the name
 
 
@@ -43,15 +45,17 @@ def start_collecting() -> None:
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
         with suppress(RuntimeError):  # The process has reached its thread limit.
-            greenlets.start_thread(_keep_collecting, "lockd-orphans")
+            greenlets.start_native_thread(_keep_collecting)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
 def _keep_collecting() -> None:
-    while os.getpid() == 1:  # A greenlet survives a fork.
+    while True:
+        began = time.thread_time()
         with suppress(OSError):  # There are no children.
             if posix.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
                 for name in filter(str.isdigit, posix.listdir("/proc")):
                     collect(int(name))
-        sleep(COLLECT_EVERY_S)
+        pause = max(COLLECT_EVERY_S, (time.thread_time() - began) / CPU_SHARE_MAX)
+        signal.sigtimedwait((), pause)  # gevent or a test may have replaced `sleep()`.

@@ -7,6 +7,7 @@ does not stop the renewals. Greenlets wait for that thread on a lock that yields
 callbacks and `Lock.lost`, stays in greenlets.
 """
 
+import _thread
 import os
 import selectors
 import socket
@@ -76,6 +77,16 @@ def start_thread(target: Callable[[], object], name: str) -> None:
         import_module("gevent").spawn(target)
     else:
         Context().run(threads().Thread(target=target, name=name, daemon=True).start)
+
+
+def start_native_thread(target: Callable[[], object]) -> None:
+    """Starts a daemon thread that `threading` and gevent do not know of, whether they are patched earlier or later."""
+    start = _thread.start_new_thread
+    if (monkey := _gevent("_thread")) is not None:
+        start = monkey.get_original("_thread", "start_new_thread")
+    elif (patcher := _eventlet()) is not None:
+        start = patcher.original("_thread").start_new_thread
+    start(target, ())
 
 
 def new_wait_lock() -> WaitLock:

@@ -47,6 +47,12 @@ def cluster(tmp_path_factory):
         yield cluster
 
 
+@pytest.fixture
+def pid_namespaces() -> None:
+    if not shutil.which("unshare") or subprocess.run([*UNSHARE, "true"], capture_output=True).returncode:
+        pytest.skip("PID namespaces are not available")
+
+
 @pytest.fixture(params=KINDS)
 def run(request, cluster, tmp_path: Path):
     """Returns a function that runs the main part of a script, and returns its output."""
@@ -128,9 +134,8 @@ def test_process_that_the_handler_of_sigchld_ignores_is_collected_when_the_next_
     "method",
     ["fork", *(pytest.param(each, marks=pytest.mark.long("repeats a scenario")) for each in ("forkserver", "spawn"))],
 )
+@pytest.mark.usefixtures("pid_namespaces")
 def test_first_process_of_a_container_collects_the_processes_of_killed_workers_and_no_others(run, method):
-    if not shutil.which("unshare") or subprocess.run([*UNSHARE, "true"], capture_output=True).returncode:
-        pytest.skip("PID namespaces are not available")
     main = f"""
     context = multiprocessing.get_context({method!r})
     context.Pool(1).terminate()  # This starts the helpers of multiprocessing, which stay.
@@ -150,3 +155,38 @@ def test_first_process_of_a_container_collects_the_processes_of_killed_workers_a
     print(os.getpid(), os.WEXITSTATUS(os.waitpid(own, 0)[1]))
     """
     assert run(main, under=UNSHARE) == "1 7"
+
+
+@pytest.mark.external
+@pytest.mark.usefixtures("pid_namespaces")
+def test_first_process_pauses_for_a_hundred_times_as_long_as_its_search_took(run):
+    main = """
+    import itertools
+
+    pauses = []
+    signal.sigtimedwait = lambda _, seconds: (pauses.append(seconds), time.sleep(0.01))
+    time.thread_time = itertools.count(step=2).__next__
+    wait_until(lambda: len(pauses) > 2)
+    print(pauses[-1])
+    """
+    assert run(main, under=UNSHARE) == "200.0"
+
+
+@pytest.mark.external
+@pytest.mark.usefixtures("pid_namespaces")
+@pytest.mark.parametrize("module", ["lockd_client", "lockd_http"])
+@pytest.mark.parametrize("order", ["import {}; monkey.patch_all()", "monkey.patch_all(); import {}"])
+def test_first_process_under_gevent_can_fork_and_wait_for_all_its_greenlets(module, order):
+    script = f"""
+import gevent, os
+from gevent import monkey
+{order.format(module)}
+if not os.fork():
+    os._exit(0)
+os.wait()
+gevent.wait()
+"""
+    environment = os.environ | {"PYTHONPATH": str(CLIENTS / "python")}
+    command = [*UNSHARE, sys.executable, "-W", "ignore::DeprecationWarning", "-c", script]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert (done.returncode, done.stderr) == (0, "")
