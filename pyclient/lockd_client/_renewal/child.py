@@ -1,6 +1,5 @@
 """Starts and ends one renewal process, so that it is left neither running nor as a zombie."""
 
-import operator
 import os
 import signal
 import socket
@@ -112,10 +111,10 @@ def collect_ended() -> None:
         orphans.collect(_uncollected.pop())
 
 
-def exit_after(child: Child | None, exit_now: Callable[[], object]) -> None:
-    """Ends and collects the process, and calls `exit_now`, which should be a function in C.
+def last_steps(child: Child | None) -> list[Callable[[], object]]:
+    """Returns functions in C that end and collect the process, just before the program exits.
 
-    No other thread runs meanwhile. One that got the GIL might keep it, and go on with work whose lock has been lost.
+    They let no other thread run. One that got the GIL might keep it, and go on with work whose lock has been lost.
     """
     import ctypes  # noqa: TID251  # The functions of `os` release the GIL.
 
@@ -127,4 +126,4 @@ def exit_after(child: Child | None, exit_now: Callable[[], object]) -> None:
             partial(libc.kill, child._pid, signal.SIGKILL),
             partial(libc.waitpid, child._pid, None, 0),
         ]
-    list(map(operator.call, [*steps, exit_now]))  # A loop in Python would pass the GIL on between its steps.
+    return steps

@@ -3,6 +3,7 @@
 import atexit
 import math
 import mmap
+import operator
 import os
 import sys
 from collections import deque
@@ -129,10 +130,12 @@ def _wrap_exit() -> None:
     original: Callable[[int], None] = os._exit
 
     def _exit(status: int) -> None:
+        steps = []
         try:
-            child.exit_after(launcher.child if launcher else None, partial(original, status))
-        except BaseException:  # noqa: BLE001  # Neither an audit hook nor a signal may keep the program from ending.
-            original(status)
+            steps = child.last_steps(launcher.child if launcher else None)
+        finally:  # Neither an audit hook nor a signal may keep the program from ending.
+            steps.append(partial(original, status))
+            list(map(operator.call, steps))  # A loop in Python would pass the GIL on.
 
     _exit.__module__, _exit.__qualname__ = "os", "_exit"  # It is pickled by this name.
     os._exit = _exit  # type: ignore[assignment]  # It returns only if `original` is a mock.

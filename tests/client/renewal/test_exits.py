@@ -106,6 +106,20 @@ def test_os_exit_gives_no_other_thread_the_gil_and_can_be_pickled(run):
     assert run(main) == "True"
 
 
+def test_mock_of_os_exit_that_raises_is_called_once(run):
+    main = """
+    from unittest import mock
+
+    with mock.patch("os._exit", side_effect=KeyError) as mocked:
+        take()
+        try:
+            os._exit(3)
+        except KeyError:
+            print(mocked.call_args_list)
+    """
+    assert run(main) == "[call(3)]"
+
+
 def test_handler_of_sigchld_finds_a_child_that_has_exited_normally_when_the_client_is_closed(run):
     main = """
     statuses = []
