@@ -126,7 +126,7 @@ def test_password_with_special_characters_works_and_is_not_in_the_process_list(
         execute("CREATE USER odd@'127.0.0.1' IDENTIFIED BY %s", password)
         execute("GRANT ALL ON *.* TO odd@'127.0.0.1'")
     source, target = (changed(address, user="odd", password=password) for address in (source, target))
-    with querying(source, "SELECT REPEAT('x', 1000000)") as client:  # It stays alive until its output is read.
+    with querying(source, "SELECT REPEAT('x', 3000000)") as client:  # It stays alive until its output is read.
         assert client.read(1) == b"x"
         processes = subprocess.run(["ps", "axww", "-o", "args"], capture_output=True, text=True, check=True).stdout
     assert "--defaults-file=/dev/fd/" in processes
