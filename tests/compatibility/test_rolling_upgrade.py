@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from lockd.machine.constants import VERSION
-from lockd.machine.versions import LIMIT_VARIABLE
+from lockd.machine.versions import BASELINE, LIMIT_VARIABLE
 from lockd_client import Unsupported
 from tests.cli.command import run
 from tests.compatibility import rich
@@ -146,4 +146,4 @@ def test_follower_serves_nothing_and_says_why_while_an_earlier_leader_keeps_an_o
         assert transfer.exit_code == 0, transfer.output
         with cluster.client(follower, timeout=TIMEOUT_S) as client:
             assert client.try_lock("job", ttl=60).acquired
-            assert client.status().version_in_force == VERSION
+            assert client.status().version_in_force == BASELINE

@@ -275,6 +275,10 @@ def manage(folder: Path) -> None:
     lockd("quota", "remove", "--prefix", "ci/", ends_with=1)
 
 
+def release(version: str) -> list[int]:
+    return [int(number) for number in version.split(".")[:2]]
+
+
 def operate(folder: Path) -> None:
     (last, *_) = asked("entries is_whole complete_since", "history", "x", "--since", "1h")["entries"]
     look(last, HISTORY)
@@ -290,8 +294,10 @@ def operate(folder: Path) -> None:
     lockd("grace")
     lockd("grace", "--end", "--yes")
     lockd("resolve", "--keep", "9", ends_with=69)
-    lockd("restore", "--check", str(saved))
-    lockd("restore", str(saved), "--data-dir", str(folder / "new"), "--grace", "0")
+    (node,) = json.loads(lockd("status", "-o", "json"))
+    if release(node["version"]) <= release(lockd("--version").split()[1]):  # It may not read newer backups.
+        lockd("restore", "--check", str(saved))
+        lockd("restore", str(saved), "--data-dir", str(folder / "new"), "--grace", "0")
     assert "lockd" in lockd("completion", "bash")
 
 
