@@ -112,11 +112,12 @@ def test_rollback_replaces_the_message_of_the_last_phase(site):
     assert run.statuses[-1] == "Rolling back the copy"
 
 
-def test_sqlite_checksum_counts_its_tables(tmp_path):
+@pytest.mark.parametrize(("by_rows", "counts", "unit"), [(False, [0, 3], "pages"), (True, [0, 1, 2], "tables")])
+def test_sqlite_checksum_counts_its_pages_or_tables(tmp_path, by_rows, counts, unit):
     reported: list[Progress] = []
     heartbeat = Heartbeat(on_progress=reported.append, every=0)
-    sqlite_copy.fingerprint(samples.sqlite(tmp_path / "a.db"), heartbeat, Activity.VERIFICATION)
-    assert reported == [Progress(Activity.VERIFICATION, done, 2) for done in range(3)]
+    sqlite_copy.fingerprint(samples.sqlite(tmp_path / "a.db"), heartbeat, Activity.VERIFICATION, by_rows=by_rows)
+    assert reported == [Progress(Activity.VERIFICATION, done, counts[-1], unit) for done in counts]
 
 
 def test_no_phase_contains_a_word_that_ensembls_clients_take_for_an_outcome():
