@@ -2,12 +2,12 @@
 
 import { ask } from "./api.js";
 import { h, said } from "./dom.js";
-import { keepName, nameField, reasonField, stopField } from "./fields.js";
+import { keepName, nameField, reasonField } from "./fields.js";
 import { dialog, field, may, tell } from "./frame.js";
 import { isFreeze, nameOf } from "./modes.js";
 import { actor } from "./spans.js";
 import { plural } from "./times.js";
-import { STOP_MS, canStop, unlock } from "./unlocking.js";
+import { STOP_MS, canStop, stopField, unlock } from "./unlocking.js";
 
 const IS_TOLD = " is told to stop. The next waiter gets the lock when it has stopped, or when its lease has ended.";
 const STARTS_AGAIN = "After a break, another host starts this run again. To prevent that, cancel the run instead.";

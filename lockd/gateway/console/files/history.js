@@ -1,6 +1,6 @@
 // The history of a lock: who held it, for how long, and how each hold ended.
 
-import { ask, unlessRefused } from "./api.js";
+import { loadHistory } from "./api.js";
 import { byId, cell, h, said, showItems, tableRow } from "./dom.js";
 import { pager } from "./forms.js";
 import { live } from "./frame.js";
@@ -10,10 +10,6 @@ import { briefMoment, duration, plural, preciseDuration } from "./times.js";
 
 const ROWS = 20;
 const EVERY_MS = 5000;
-
-/** Returns a page of a lock's holds and unsuccessful waits, newest first, or null if the user cannot see them. */
-export const loadHistory = (name, after, limit) =>
-  unlessRefused([400, 403, 404], ask("GET", "history", { query: { name, after, limit } }));
 
 /** The entries of current holds that have been loaded, by fencing token. Only the history knows their dates. */
 export const recorded = new Map();

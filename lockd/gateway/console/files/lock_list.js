@@ -1,10 +1,9 @@
 // The list of current locks with its search form. The overview shows its first rows, and the Locks page all of them.
 
-import { ask } from "./api.js";
+import { ask, loadHistory } from "./api.js";
 import { badge } from "./badges.js";
 import { byId, cell, h, joined, listItems, put, said, showTable, tableRow } from "./dom.js";
 import { isBound, node } from "./frame.js";
-import { loadHistory } from "./history.js";
 import { lockLink, onlyOwner, pageUrl } from "./links.js";
 import { isFreeze, modeOf } from "./modes.js";
 import { briefMoment, clock, count, duration, plural } from "./times.js";

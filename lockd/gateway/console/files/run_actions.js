@@ -2,11 +2,11 @@
 
 import { ask, refusal } from "./api.js";
 import { choice, h, said } from "./dom.js";
-import { keepName, nameField, reasonField, stopField } from "./fields.js";
+import { keepName, nameField, reasonField } from "./fields.js";
 import { button, dialog, field, isMine, may, tell } from "./frame.js";
 import { recordOf } from "./runs.js";
 import { zonedMoment } from "./times.js";
-import { STOP_MS, followStop, stopOutcome } from "./unlocking.js";
+import { STOP_MS, followStop, stopField, stopOutcome } from "./unlocking.js";
 
 export const RUNS_AGAIN = "The next caller with this key runs the work, as attempt 1.";
 

@@ -1,10 +1,9 @@
 // The tree locks that have lately covered a lock. The history keeps them under their own prefixes.
 
-import { Problem, scan } from "./api.js";
+import { Problem, loadHistory, scan } from "./api.js";
 import { byId, cell, h, said, showItems, tableRow } from "./dom.js";
 import { inWords } from "./forms.js";
 import { live } from "./frame.js";
-import { loadHistory } from "./history.js";
 import { lockLink } from "./links.js";
 import { modeOf } from "./modes.js";
 import { isWait, outcome, timelineOf } from "./spans.js";

@@ -1,13 +1,25 @@
 // Releases or breaks a hold. A holder that is still working is told to stop first, and the user learns whether it did.
 
 import { Problem, ask, requestId } from "./api.js";
-import { said } from "./dom.js";
-import { tell } from "./frame.js";
+import { choice, said } from "./dom.js";
+import { field, tell } from "./frame.js";
 import { isFreeze, nameOf } from "./modes.js";
 import { wallMoment } from "./times.js";
 
 /** The values of `stopMs`, which says how long a holder gets to stop. */
 export const STOP_MS = { wholeLease: -1, atOnce: 0 };
+
+const STOPS = [
+  ["wait until it stops or its lease ends", STOP_MS.wholeLease],
+  ["break the lock at once", STOP_MS.atOnce],
+];
+
+export const stopField = () =>
+  field(
+    "If the holder is still working",
+    choice("stopMs", STOPS),
+    "If it loses the lock before it has stopped, its work may overlap the next holder's.",
+  );
 
 const STOP_WAIT_MIN_MS = 10_000; // The cluster gives a holder this long to stop, even if its lease ends sooner.
 const POLL_MIN_MS = 100;

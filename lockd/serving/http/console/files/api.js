@@ -74,6 +74,10 @@ const HISTORY_TIMEOUT_MS = 60_000;
 /** Makes one of the calls that scan the history, which can take a busy node several seconds. */
 export const scan = (path, query, signal) => ask("GET", path, { query, signal, timeoutMs: HISTORY_TIMEOUT_MS });
 
+/** Returns a page of a lock's holds and unsuccessful waits, newest first, or null if the user cannot see them. */
+export const loadHistory = (name, after, limit) =>
+  unlessRefused([400, 403, 404], ask("GET", "history", { query: { name, after, limit } }));
+
 const PAGE_MAX = 1000;
 
 /** Reads a lock from this node's local state, which adds nothing to the Raft log. `limit` may be Infinity. */
