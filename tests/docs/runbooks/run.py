@@ -13,6 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from lockd.machine.constants import VERSION
 from tests.compatibility.released import NEWEST, as_released, unpack_code
 from tests.conventions.sources import ROOT
 from tests.docs.runbooks.machines import CURRENT, Machines, shell
@@ -144,16 +145,17 @@ def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
         replace_secret_and_ca(machines)
     before = nodes()
     page.follow("backup")
-    page.follow("upgrade")
+    page.follow("hold")  # Without it, a new machine version would rule out the rollback.
+    for host in HOSTS:
+        machines.run(f"{SWITCH.format(CURRENT)} && systemctl restart lockd", host)
+        machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
     assert nodes() != before
     page.follow("roll-back")
     assert nodes() == before
 
-    page.follow("hold")
-    for host in HOSTS:  # The restarts of the last step also start the new release again, which saves a round.
-        machines.run(SWITCH.format(CURRENT), host)
-    page.follow("finish")
-    assert nodes() != before
+    page.follow("finish")  # This lifts the hold, so that the upgrade prints what it does without one.
+    page.follow("upgrade")
+    eventually(lambda: {version for _, version in nodes()} == {VERSION})
     assert "db/orders" in machines.run("lockd list --cluster cluster.yml")
     return page
 
