@@ -7,8 +7,8 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from importlib.machinery import SourceFileLoader
+from importlib.util import module_from_spec, spec_from_loader
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import pytest
@@ -27,9 +27,11 @@ def program(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     monkeypatch.syspath_prepend(str(ROOT))
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     before = signal.getsignal(signal.SIGTERM)
-    module = ModuleType("integration")
-    module.__file__ = str(PROGRAM)
-    SourceFileLoader("integration", str(PROGRAM)).exec_module(module)
+    loader = SourceFileLoader("integration", str(PROGRAM))
+    spec = spec_from_loader("integration", loader)
+    assert spec is not None
+    module = module_from_spec(spec)
+    loader.exec_module(module)
     yield module
     signal.signal(signal.SIGTERM, before)
 
