@@ -36,11 +36,12 @@ def connections_in_transaction() -> list[Any]:
 
 def is_in_transaction() -> bool:
     """Returns whether the calling thread is in an atomic block, or has a connection whose autocommit is off."""
-    return any(has_open_block(each) or _is_managed_by_hand(each) for each in django_connections())
+    return any(map(_is_in_transaction, django_connections()))
 
 
-def _is_managed_by_hand(connection: Any) -> bool:
-    return connection.connection is not None and not (connection.autocommit or connection.in_atomic_block)
+def _is_in_transaction(connection: Any) -> bool:
+    is_managed_by_hand = connection.connection is not None and not (connection.autocommit or connection.in_atomic_block)
+    return has_open_block(connection) or is_managed_by_hand
 
 
 def database_in_transaction() -> str | None:

@@ -13,7 +13,7 @@ from lockd_client._renewal import launcher as shared
 from lockd_client._renewal.header import SLOTS
 from lockd_client._renewal.table import Entry
 from lockd_client._runtime import poller
-from lockd_client.clock import is_system_clock, now, system_readings
+from lockd_client.clock import is_system_clock, now, now_and_boottime, system_readings
 from lockd_client.proto.lockd_pb2 import UnlockRequest
 
 PREPARE_AFTER_S = 1.0
@@ -155,8 +155,8 @@ class Lister:
         listing = lease.listing
         if not isinstance(listing, Listing):
             listing = lease.listing = Listing(launcher)
-        boottime = system_readings()[0]
-        offset = boottime - now()
+        time, boottime = now_and_boottime()
+        offset = boottime - time
         deadline = lease.deadline + offset
         token = lease.last_taken if lease.session_id else lease.token
         entry = Entry(
