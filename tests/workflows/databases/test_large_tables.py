@@ -154,6 +154,22 @@ def test_table_without_a_usable_key_is_copied_whole(mariadb, new_name, target, s
     assert len(matching(sent, "INSERT INTO `gene`")) == 1
 
 
+@pytest.mark.parametrize("key", sorted({*KEYS, "nulls"} - {"partitions"}))
+def test_checksum_of_a_large_myisam_table_is_shared_among_the_threads(server, new_name, sent, key):
+    definition, values = KEYS.get(key, ("(f FLOAT, n INT)", "n, NULLIF(n MOD 9, 0)"))
+    source = with_genes(server.with_name(new_name()), f"{definition} ENGINE=MyISAM", values)
+    assert fingerprint_of(source, threads=3) == fingerprint_of(source, threads=1)
+    assert len(matching(sent, r"SELECT COUNT\(\*\), SUM.* WHERE")) == 3
+    assert len(matching(sent, r"SELECT COUNT\(\*\), SUM.*`gene`$")) == 1, "only the single thread reads it whole"
+
+
+def test_checksum_covers_all_rows_even_if_a_share_is_missing(mariadb, new_name, monkeypatch):
+    source = with_genes(mariadb.with_name(new_name()), *UNDIVIDED["myisam"])
+    whole, shares = fingerprint_of(source, threads=1), ranges.shares
+    monkeypatch.setattr(ranges, "shares", lambda *arguments: {"gene": shares(*arguments)["gene"][1:]})
+    assert fingerprint_of(source, threads=3) == whole
+
+
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [

@@ -5,9 +5,10 @@ looked up just before it is read, which also brings its pages into the server's 
 bound and the last no upper bound.
 
 Other engines do not store rows in the order of the key. Ranges would be read there with a seek for each row, and a
-copy would lose the order of its rows.
+copy would lose the order of its rows. Only the checksums of such tables are divided, by `shares()`.
 """
 
+import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from itertools import takewhile
@@ -76,13 +77,36 @@ class Ranges:
 
 def divide(tables: Sequence[Table], threads: int) -> dict[str, Ranges]:
     """Returns new ranges, by name, for those tables that are more than one thread's share and can be divided."""
+    keys = ((table, _usable_key(table)) for table in _large(tables, threads))
+    return {table.name: Ranges(table, key, _rows_in_range(table)) for table, key in keys if key}
+
+
+def shares(tables: Sequence[Table], threads: int) -> dict[str, list[str]]:
+    """Returns conditions that divide the rows of the large tables which have no ranges, by a hash of one column.
+
+    Each query scans the whole table, which costs little beside the checksums of its share. The queries run side by
+    side, so they read each block from the disk only once.
+    """
+    total = sum(table.size for table in tables)
+    found = {}
+    for table in _large(tables, threads):
+        usable = [column.name for column in table.columns if _is_comparable(column) and not column.generated]
+        indexed = [index.parts[0].column for index in indexes_of(table.statement) if index.parts]
+        column = next((name for name in indexed + usable if name in usable), None)
+        if column and not _usable_key(table):
+            count = math.ceil(table.size * threads / total)
+            hashed = f"IFNULL(CRC32(CONCAT({quoted(column)})), 0)"
+            found[table.name] = [f" WHERE {hashed} MOD {count} = {number}" for number in range(count)]
+    return found
+
+
+def _large(tables: Sequence[Table], threads: int) -> list[Table]:
     share = sum(table.size for table in tables) / threads
-    divided = {}
-    for table in tables:
-        rows = max(1, min(RANGE_ROWS, table.estimated_rows * RANGE_BYTES // max(table.size, 1)))
-        if table.size > share and table.estimated_rows > 2 * rows and (key := _usable_key(table)):
-            divided[table.name] = Ranges(table, key, rows)
-    return divided
+    return [table for table in tables if table.size > share and table.estimated_rows > 2 * _rows_in_range(table)]
+
+
+def _rows_in_range(table: Table) -> int:
+    return max(1, min(RANGE_ROWS, table.estimated_rows * RANGE_BYTES // max(table.size, 1)))
 
 
 def _usable_key(table: Table) -> list[KeyPart]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import astuple, dataclass
+from functools import partial
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.fingerprint import Content, Fingerprint, digest
@@ -21,7 +22,8 @@ from lockd.workflows.databases.mysql.rows import all_rows, content_of
 from lockd.workflows.databases.mysql.tables import MERGE_ENGINE, Table, read_tables
 from lockd.workflows.databases.mysql.tokens import table_tokens
 
-type _Task = tuple[Table, Callable[[Execute, Table], list[Content]]]
+type _Reader = Callable[[Execute, Table], list[Content]]
+type _Task = tuple[Table, _Reader]
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,15 +78,15 @@ def contents(
 ) -> dict[str, Content]:
     """Returns the row count and checksum of each of these tables that has rows of its own.
 
-    The checksum is a sum, so those of a large table's ranges add up to it. A gap between ranges could hide the same
+    The checksum is a sum, so those of a large table's parts add up to it. A gap between the parts could hide the same
     rows in the source and its copy. The table is therefore also counted whole, and read whole if the counts differ.
     """
     ordered = largest_first(tables)
     divided = ranges.divide(ordered, threads)
     counts: dict[str, int] = {}
 
-    def read_whole(execute: Execute, table: Table) -> list[Content]:
-        return [content_of(execute, table)]
+    def read(execute: Execute, table: Table, part: str = "") -> list[Content]:
+        return [content_of(execute, table, part=part)]
 
     def read_ranges(execute: Execute, table: Table) -> list[Content]:
         parts = divided[table.name].take(lambda query: "".join(first_column(execute, query)))
@@ -94,11 +96,13 @@ def contents(
         counts[table.name] = int(execute(f"SELECT COUNT(*) FROM {all_rows(table)}")[0][0])  # noqa: S608 - a quoted name
         return []
 
-    readers = {name: [count, *[read_ranges] * threads] for name in divided}
-    tasks = [(table, reader) for table in ordered for reader in readers.get(table.name, [read_whole])]
+    readers: dict[str, list[_Reader]] = {name: [count, *[read_ranges] * threads] for name in divided}
+    for name, shares in ranges.shares(ordered, threads).items():
+        readers[name] = [*(partial(read, part=share) for share in shares), count]
+    tasks = [(table, reader) for table in ordered for reader in readers.get(table.name, [read])]
     found = _sums(database, tasks, threads, heartbeat, activity)
-    doubtful = [table for table in ordered if table.name in divided and found[table.name].rows != counts[table.name]]
-    return found | _sums(database, [(table, read_whole) for table in doubtful], threads, heartbeat, activity)
+    doubtful = [table for table in ordered if table.name in counts and found[table.name].rows != counts[table.name]]
+    return found | _sums(database, [(table, read) for table in doubtful], threads, heartbeat, activity)
 
 
 def _sums(
