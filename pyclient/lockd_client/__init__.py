@@ -25,6 +25,18 @@ if TYPE_CHECKING:
     from lockd_client.aio_locks import AsyncLock, AsyncSession
     from lockd_client.client import LockdClient
     from lockd_client.clock import now
+    from lockd_client.cluster import (
+        AccessToken,
+        Member,
+        MemberChange,
+        NewToken,
+        Peer,
+        Problem,
+        Quota,
+        QuotaBound,
+        Role,
+        Status,
+    )
     from lockd_client.errors import (
         AlreadyDone,
         AttemptsExhausted,
@@ -52,43 +64,31 @@ if TYPE_CHECKING:
         UpgradeRefused,
         WaitCancelled,
     )
+    from lockd_client.explanations import Explanation, Passing, WaitingHolder
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
     from lockd_client.reports import BlockingOwner, Contention, HistoryGap, Outage, Refusals, Report, ReportTotals, Span
     from lockd_client.runs import CancelAnswer, Intervention, PeriodicJob, RunRecord
     from lockd_client.values import (
-        AccessToken,
         Asked,
         CycleLink,
         Event,
         EventKind,
-        Explanation,
         Holder,
         Leader,
         LockAnswer,
         LockInfo,
-        Member,
-        MemberChange,
         Mode,
-        NewToken,
         Outcome,
-        Passing,
-        Peer,
-        Problem,
-        Quota,
-        QuotaBound,
         RenewAnswer,
         RequestId,
-        Role,
         SemaphoreSize,
         Slots,
         State,
-        Status,
         TokenCheck,
         Tree,
         UnlockAnswer,
         Waiter,
-        WaitingHolder,
     )
 
 __all__ = [
@@ -176,38 +176,38 @@ __all__ = [
 ]
 
 _ELSEWHERE = {
-    "AsyncLock": "aio_locks",
-    "AsyncLockdClient": "aio_client",
-    "AsyncSession": "aio_locks",
-    "BlockingOwner": "reports",
-    "Contention": "reports",
-    "HistoryGap": "reports",
-    "Outage": "reports",
-    "Refusals": "reports",
-    "History": "history",
-    "HistoryEntry": "history",
-    "Lock": "locks",
-    "LockdClient": "client",
-    "CancelAnswer": "runs",
-    "Intervention": "runs",
-    "PeriodicJob": "runs",
-    "Report": "reports",
-    "ReportTotals": "reports",
-    "RunRecord": "runs",
-    "Session": "locks",
-    "Span": "reports",
-    "current_lock": "_api.current_run",
-    "current_run": "_api.current_run",
-    "now": "clock",
-    "run_in_thread": "_async.threads",
+    "_api.current_run": ("current_lock", "current_run"),
+    "_async.threads": ("run_in_thread",),
+    "aio_client": ("AsyncLockdClient",),
+    "aio_locks": ("AsyncLock", "AsyncSession"),
+    "client": ("LockdClient",),
+    "clock": ("now",),
+    "cluster": (
+        "AccessToken",
+        "Member",
+        "MemberChange",
+        "NewToken",
+        "Peer",
+        "Problem",
+        "Quota",
+        "QuotaBound",
+        "Role",
+        "Status",
+    ),
+    "explanations": ("Explanation", "Passing", "WaitingHolder"),
+    "history": ("History", "HistoryEntry"),
+    "locks": ("Lock", "Session"),
+    "reports": ("BlockingOwner", "Contention", "HistoryGap", "Outage", "Refusals", "Report", "ReportTotals", "Span"),
+    "runs": ("CancelAnswer", "Intervention", "PeriodicJob", "RunRecord"),
 }
-"""The module of each public name that is not defined in `values` or `errors`."""
+"""The public names that are not defined in `values` or `errors`, by their modules."""
 
 
 def __getattr__(name: str) -> object:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = import_module(f"lockd_client.{_ELSEWHERE.get(name, 'values')}")
+    home = next((module for module, names in _ELSEWHERE.items() if name in names), "values")
+    module = import_module(f"lockd_client.{home}")
     return getattr(module, name, None) or getattr(import_module("lockd_client.errors"), name)
 
 

@@ -65,10 +65,11 @@ def check_release(release: str) -> None:
 
 def load_renewer(release: str, table: mmap.mmap, settings: dict[int, bytes]) -> Renewer:
     sys.path[:] = os.environ["PYTHONPATH"].split(os.pathsep)
-    gc.disable()  # This saves a fifth of the time.
+    gc.disable()  # Looking for garbage among the modules, now or later, would add a quarter to the time.
     try:
         from lockd_client._renewer import Renewer
     finally:
+        gc.freeze()
         gc.enable()
         check_release(release)
     importlib.import_module("logging").disable()  # Nobody would read the warnings, which would pile up in memory.

@@ -9,7 +9,7 @@ import lockd_client
 from lockd.cli.commands import status as status_module
 from lockd.cli.output import terminal
 from lockd.diagnosis.health import StatusResult
-from lockd_client._rpc.translate import status_of
+from lockd_client._rpc.status import status_of
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 from tests.cli.command import NOWHERE, Process, run
 from tests.client.fake_node import Fail, FakeNode

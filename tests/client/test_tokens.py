@@ -17,7 +17,8 @@ from lockd_client import (
     RequestId,
     Role,
 )
-from lockd_client._rpc import translate
+from lockd_client._rpc import admin, translate
+from lockd_client._rpc.status import status_of
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
 
@@ -121,8 +122,8 @@ def test_create_token_without_the_admin_role_raises_permission_denied(node: Fake
 
 
 def test_unknown_access_role_number_is_decoded_as_none() -> None:
-    assert translate.role_of(99) is None
-    assert [translate.role_of(translate.role_message(role)) for role in Role] == list(Role)
+    assert admin.role_of(99) is None
+    assert [admin.role_of(admin.role_message(role)) for role in Role] == list(Role)
 
 
 # ---- what nodes say of callers
@@ -137,6 +138,6 @@ def test_holders_waiters_and_events_include_the_callers_identity(node: FakeNode,
     assert waiter.identity == "ann"
     event = translate.event_of(lockd_pb2.Event(by="me", by_identity="admin", by_credential="token 7"))
     assert (event.by, event.by_identity, event.by_credential) == ("me", "admin", "token 7")
-    status = translate.status_of(lockd_pb2.StatusResponse(refused={"UNAUTHENTICATED": 3}))
+    status = status_of(lockd_pb2.StatusResponse(refused={"UNAUTHENTICATED": 3}))
     assert status.refused == {"UNAUTHENTICATED": 3}
     assert hash(status)

@@ -7,7 +7,7 @@ from dataclasses import fields, is_dataclass
 import pytest
 
 import lockd_client
-from lockd_client import values
+from lockd_client import cluster, explanations, values
 from tests.conventions.sources import ROOT
 
 CLASSES = ("LockdClient", "Lock", "Session", "AsyncLockdClient", "AsyncLock", "AsyncSession")
@@ -17,7 +17,12 @@ METHODS = {
     for attribute, member in inspect.getmembers(getattr(lockd_client, name))
     if inspect.isfunction(member) and (not attribute.startswith("_") or (attribute == "__init__" and "Client" in name))
 }
-RESULTS = [name for name in lockd_client.__all__ if is_dataclass(getattr(values, name, None))]
+RESULTS = {
+    name: result
+    for module in (values, cluster, explanations)
+    for name in lockd_client.__all__
+    if is_dataclass(result := getattr(module, name, None))
+}
 
 
 def explained(documented: object, heading: str) -> set[str]:
@@ -38,5 +43,5 @@ def test_client_method_docstrings_describe_every_argument(name: str) -> None:
 
 @pytest.mark.parametrize("name", RESULTS)
 def test_client_result_class_docstrings_describe_every_field(name: str) -> None:
-    result = getattr(values, name)
+    result = RESULTS[name]
     assert explained(result, "Attributes") == {field.name for field in fields(result)}

@@ -10,7 +10,7 @@ import pytest
 from lockd.diagnosis.findings import limits, unheard_leader
 from lockd.server.services import diagnosis
 from lockd.server.services.status import ClusterService
-from lockd_client._rpc.translate import status_of
+from lockd_client._rpc.status import status_of
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.credentials import ADMIN, AUTH, CI, ask, bearer
 from tests.support.node import Node, running

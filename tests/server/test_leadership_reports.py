@@ -4,7 +4,7 @@ import time
 
 from lockd.daemon.cpu_time import cpu_clock
 from lockd.diagnosis.findings import priorities
-from lockd_client._rpc.translate import status_of
+from lockd_client._rpc.status import status_of
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.node import running, running_with_http
 

@@ -4,7 +4,7 @@ import pytest
 
 from lockd.diagnosis.findings import limits
 from lockd.metrics.writes import WriteMetrics
-from lockd_client._rpc.translate import status_of
+from lockd_client._rpc.status import status_of
 from lockd_client.proto import lockd_pb2 as pb
 from tests.support.node import Refusal, running
 

@@ -17,7 +17,7 @@ from lockd.diagnosis.health import StatusResult, health, why_no_leader
 from lockd.server.services.job_summary import summarize_jobs
 from lockd.server.services.status import TOTALS, ClusterService
 from lockd.serving.caller import Caller
-from lockd_client._rpc.translate import status_of
+from lockd_client._rpc.status import status_of
 from lockd_client.proto import lockd_pb2 as pb
 
 SILENT_AFTER_S = 10.0

@@ -8,7 +8,8 @@ from lockd_client._config.endpoints import parse_endpoint
 from lockd_client._rpc import admin, sizes
 from lockd_client._rpc.credentials import Credentials
 from lockd_client._transport import Transport
-from lockd_client.values import AccessToken, MemberChange, NewToken, Quota, RequestId, Role, SemaphoreSize
+from lockd_client.cluster import AccessToken, MemberChange, NewToken, Quota, Role
+from lockd_client.values import RequestId, SemaphoreSize
 
 
 class _Administration:

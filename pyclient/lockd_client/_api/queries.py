@@ -12,19 +12,13 @@ from lockd_client._engine.endpoint_picker import EndpointPicker
 from lockd_client._engine.watch_cursor import WatchCursor
 from lockd_client._rpc import calls, explain, listings
 from lockd_client._rpc.credentials import Credentials
+from lockd_client._rpc.status import ask_status
 from lockd_client._sync.watch import stream_events
 from lockd_client._transport import Transport
 from lockd_client.clock import now
-from lockd_client.values import (
-    Event,
-    Explanation,
-    Holder,
-    LockInfo,
-    Mode,
-    Status,
-    TokenCheck,
-    Waiter,
-)
+from lockd_client.cluster import Status
+from lockd_client.explanations import Explanation
+from lockd_client.values import Event, Holder, LockInfo, Mode, TokenCheck, Waiter
 
 if TYPE_CHECKING:  # These are imported on first use, so that programs which only take locks start faster.
     from lockd_client.history import History
@@ -161,7 +155,7 @@ class _Queries:
         if endpoint is not None:
             endpoint = parse_endpoint(endpoint)
             self._credentials.check(endpoint)
-        return self._transport.ask(calls.status(endpoint or ""))
+        return self._transport.ask(ask_status(endpoint or ""))
 
     def watch(self, prefix: str = "", from_revision: int = 0) -> Iterator[Event]:
         """Yield lock events as they happen, indefinitely.

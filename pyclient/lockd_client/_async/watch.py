@@ -7,9 +7,10 @@ from lockd_client._async.responses import read
 from lockd_client._async.transport import AioTransport
 from lockd_client._engine import watch_cursor
 from lockd_client._engine.watch_cursor import WatchCursor
-from lockd_client._rpc import calls, channel_pool, methods
+from lockd_client._rpc import channel_pool, methods
 from lockd_client._rpc.channel_pool import RpcError
 from lockd_client._rpc.retry import MISMATCH
+from lockd_client._rpc.status import ask_status
 from lockd_client.clock import now
 from lockd_client.errors import Compacted
 from lockd_client.values import Event
@@ -46,6 +47,6 @@ async def stream_events(transport: AioTransport, cursor: WatchCursor, _client: o
 async def _cluster_id(transport: AioTransport, *, asks: bool) -> str:
     """Returns the ID of the client's cluster. With `asks`, it first makes a call, so that the choice is up to date."""
     if asks:
-        await transport.ask(calls.status())
+        await transport.ask(ask_status())
     with transport.locked_engine() as engine:
         return engine.clusters.id

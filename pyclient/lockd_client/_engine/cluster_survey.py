@@ -74,8 +74,7 @@ class ClusterSurvey:
         if self.clusters.is_surveying:
             return
         for endpoint in self.clusters.start_survey(known, time):
-            probe = calls.status(endpoint)
-            probe.timeout = CONNECT_S
+            probe = calls.Call[Any](methods.STATUS, lockd_pb2.StatusRequest(), endpoint=endpoint, timeout=CONNECT_S)
             self._probes.append(self._submit(probe, self._probed, time))
 
     def conclude(self, time: float, *, is_connected: bool) -> Decision:

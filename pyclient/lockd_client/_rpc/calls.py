@@ -21,16 +21,7 @@ from lockd_client._rpc.retry import Repeat
 from lockd_client._rpc.retry_window import RetryWindow
 from lockd_client.errors import InvalidArgument, LockdError
 from lockd_client.proto import lockapi_pb2, lockd_pb2
-from lockd_client.values import (
-    LockInfo,
-    Mode,
-    Outcome,
-    RenewAnswer,
-    RequestId,
-    Status,
-    TokenCheck,
-    UnlockAnswer,
-)
+from lockd_client.values import LockInfo, Mode, Outcome, RenewAnswer, RequestId, TokenCheck, UnlockAnswer
 
 PAGE = 1000
 """The page size for listings, which is the lowest limit that a node can be configured with."""
@@ -273,12 +264,6 @@ def page(
 def check_token(name: str, token: int) -> Call[TokenCheck]:
     message = build(lockd_pb2.CheckTokenRequest, name=name, token=token)
     return Call(methods.CHECK_TOKEN, message, lambda answer, _: translate.token_check(answer))
-
-
-def status(endpoint: str = "") -> Call[Status]:
-    return Call(
-        methods.STATUS, lockd_pb2.StatusRequest(), lambda answer, _: translate.status_of(answer), endpoint=endpoint
-    )
 
 
 def by_name(method: Method[lockapi_pb2.LockName, lockapi_pb2.LockResult], name: str) -> Call[bool]:

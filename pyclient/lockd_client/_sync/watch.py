@@ -7,9 +7,10 @@ from collections.abc import Iterator
 
 from lockd_client._engine import watch_cursor
 from lockd_client._engine.watch_cursor import WatchCursor
-from lockd_client._rpc import calls, channel_pool, methods
+from lockd_client._rpc import channel_pool, methods
 from lockd_client._rpc.channel_pool import RpcError
 from lockd_client._rpc.retry import MISMATCH
+from lockd_client._rpc.status import ask_status
 from lockd_client._sync.responses import read
 from lockd_client._transport import Transport
 from lockd_client.clock import now
@@ -47,6 +48,6 @@ def stream_events(transport: Transport, cursor: WatchCursor, _client: object = N
 def _cluster_id(transport: Transport, *, asks: bool) -> str:
     """Returns the ID of the client's cluster. With `asks`, it first makes a call, so that the choice is up to date."""
     if asks:
-        transport.ask(calls.status())
+        transport.ask(ask_status())
     with transport.locked_engine() as engine:
         return engine.clusters.id
