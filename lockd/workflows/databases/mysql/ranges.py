@@ -8,7 +8,6 @@ Other engines do not store rows in the order of the key. Ranges would be read th
 copy would lose the order of its rows. Only the checksums of such tables are divided, by `shares()`.
 """
 
-import math
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from itertools import takewhile
@@ -93,8 +92,8 @@ def shares(tables: Sequence[Table], threads: int) -> dict[str, list[str]]:
         usable = [column.name for column in table.columns if _is_comparable(column) and not column.generated]
         indexed = [index.parts[0].column for index in indexes_of(table.statement) if index.parts]
         column = next((name for name in indexed + usable if name in usable), None)
-        if column and not _usable_key(table):
-            count = math.ceil(table.size * threads / total)
+        count = table.size * threads // total
+        if column and count > 1 and not _usable_key(table):
             hashed = f"IFNULL(CRC32(CONCAT({quoted(column)})), 0)"
             found[table.name] = [f" WHERE {hashed} MOD {count} = {number}" for number in range(count)]
     return found
