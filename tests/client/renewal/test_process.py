@@ -3,6 +3,8 @@
 import os
 import signal
 import stat
+import subprocess
+import sys
 from pathlib import Path
 
 import psutil
@@ -34,6 +36,15 @@ def node():
 @pytest.fixture
 def environment(node):
     return {"LOCKD_ENDPOINTS": node.endpoint}
+
+
+def test_process_imports_none_of_the_modules_that_only_a_program_needs():
+    """On a crowded core, each further module costs some workers their locks."""
+    script = "import sys, lockd_client._renewer; print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
+    needless = {"asyncio", *(f"lockd_client.{name}" for name in ("client", "cluster", "explanations", "runs"))}
+    assert "lockd_client._transport" in imported
+    assert not needless.intersection(imported)
 
 
 def test_one_process_serves_all_clients_and_ends_with_the_last(environment):
