@@ -12,14 +12,21 @@ SEARCHED_MAX = 4096
 """Only this many characters of a text are searched, because its length may not have been checked yet."""
 
 _START_OF_URL = re.compile(r"(?<![\w+])(?=[\w+]+://)")
-_PROBLEM = "contains a password, which everyone who may list locks would see. Leave it out, as in mysql://USER@HOST/DB"
+_ADDRESS = re.compile(r"""(://[\w.@-]+)(?::\d{1,5}(?=[/:',"|\s])|(?='?[,"|\s]))""")
+"""A host that ends with a port or a separator. A name can go on after its URL, so a later @ ends no password."""
+_MASK = re.compile(r"[:=](?:\*+|xxxxx)(?=[@&;]|$)")
+"""What libraries such as SQLAlchemy, Celery and Go's net/url print in place of a password."""
+_PROBLEM = (
+    "contains a password, which everyone who may list locks would see. Leave it out, as in mysql://USER@HOST/DB. "
+    "If it only looks like one, put a / after the URL's host"
+)
 
 
 def has_password(text: str) -> bool:
     """Returns whether a text is a URL with a password, or contains one, as in `migrate/mysql://ann:secret@db/shop`."""
     if "://" not in text and ";" not in text:
         return False
-    text = text[:SEARCHED_MAX]
+    text = _ADDRESS.sub(r"\1/", _MASK.sub("", text[:SEARCHED_MAX]))
     return any(without_password(part) != part for part in (text, *_START_OF_URL.split(text)))
 
 

@@ -13,6 +13,7 @@ from lockd.serving.errors import Refused
 from lockd.serving.identity import Grant
 from lockd_client.proto import lockapi_pb2
 from lockd_client.proto import lockd_pb2 as pb
+from lockd_client.proto.lockd_pb2_grpc import RegistryServiceStub
 from tests.redis_port.raw_client import connected
 from tests.support.node import Refusal, running, running_with_http
 
@@ -21,7 +22,17 @@ URL = "postgresql://app:S3CRET@db.invalid/shop"
 
 @pytest.mark.parametrize(
     "name",
-    [URL, f"migrate/{URL}", f"a/http://web/b {URL}", "mysql://db/shop?password=S3CRET", "Server=db;Pwd=S3CRET"],
+    [
+        URL,
+        f"migrate/{URL}",
+        f"a/http://web/b {URL}",
+        f"https://web:8443|{URL}",
+        "mysql://db:3306/shop?password=S3CRET",
+        "Server=db;Pwd=S3CRET",
+        "mysql://app:1234@db/shop",
+        "mysql://app:***S3CRET@db/shop",
+        "mysql://o'neil:S3|C/R ET@db/shop",
+    ],
 )
 def test_password_is_found_wherever_its_url_begins(name):
     assert passwords.has_password(name)
@@ -36,6 +47,15 @@ def test_password_is_found_wherever_its_url_begins(name):
         "build/ssh://git@host:org/repo@v1",
         "user:17:ann@example.org",
         "reset-password/ann;step=2",
+        "migrate/postgresql://app:***@db/shop",
+        "migrate/postgresql://app:xxxxx@db/shop",
+        "mysql://db/shop?password=***&ssl=1",
+        "mysql://app@db:3306/shop/ann@example.org/cart",
+        "sync:https://web:8443:ann@example.org",
+        "sync|https://web:8443|ann@example.org",
+        'sync/{"site":"https://web","user":"ann@example.org"}',
+        "sync/{'site': 'https://web', 'user': 'ann@example.org'}",
+        "sync:https://web/:ann@example.org",
     ],
 )
 def test_name_that_only_resembles_a_login_is_accepted(name):
@@ -62,6 +82,12 @@ async def test_grpc_calls_that_would_store_a_password_are_refused():
         assert list(node.replica.state.holds) == [token]
 
 
+async def test_registry_refuses_a_name_with_a_password():
+    async with running() as node:
+        with pytest.raises(Exception, match="name contains a password"):
+            await RegistryServiceStub(node.channel).Register(pb.RegisterRequest(kind=pb.CLIENT, name=URL))
+
+
 async def test_http_lock_with_a_password_is_refused_without_repeating_it():
     async with running_with_http() as (_, http):
         with capture_logs() as logs:
@@ -76,6 +102,14 @@ async def test_redis_lock_with_a_password_is_refused_without_repeating_it():
         reply = str(await redis("SET", URL, "value", "NX", "PX", "30000"))
     assert "contains a password" in reply
     assert "S3CRET" not in reply
+
+
+async def test_redis_client_that_polls_an_older_hold_learns_that_its_name_is_refused(monkeypatch):
+    async with running(redis=RedisSettings()) as node, connected(node.daemon.redis_port) as redis:
+        with monkeypatch.context() as older_release:
+            older_release.setattr(passwords, "has_password", lambda _text: False)
+            await node.lock(URL)
+        assert "contains a password" in str(await redis("SET", URL, "value", "NX", "PX", "30000"))
 
 
 async def test_what_an_older_release_accepted_can_be_retried_renewed_shrunk_and_released(monkeypatch):
