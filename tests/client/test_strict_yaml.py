@@ -3,7 +3,7 @@
 import pytest
 
 from lockd_client._config.files import BadFile
-from lockd_client._config.strict_yaml import as_bool, as_int, as_number, infer_types, load
+from lockd_client._config.strict_yaml import VALUES_MAX, as_bool, as_int, as_number, infer_types, load
 
 
 @pytest.mark.parametrize(
@@ -129,6 +129,10 @@ def test_yaml_with_too_many_values_is_refused_before_the_rest_is_parsed(monkeypa
     assert len(load("- a\n" * 999)) == 999
     with pytest.raises(BadFile, match="more than the limit of 1,000 names and values"):
         load("- a\n" * 1001 + "- [unfinished")
+
+
+def test_limit_on_values_leaves_room_for_a_thousand_tokens_with_64_prefixes_each() -> None:
+    assert 1000 * (len(["mapping", "name", "N", "role", "R", "file", "F", "prefixes", "list"]) + 64) < VALUES_MAX
 
 
 def test_yaml_at_the_limit_of_nesting_is_loaded() -> None:

@@ -13,8 +13,10 @@ import yaml
 
 from lockd_client._config.files import DEPTH_MAX, MIB, TOO_DEEP, BadFile
 
-VALUES_MAX: Final = 40_000
-"""PyYAML needs about 600 bytes for each name or value, so the limit on a file's size would not protect the memory."""
+VALUES_MAX: Final = 100_000
+"""PyYAML needs about 600 bytes for each name or value, so the limit on a file's size would not protect the memory.
+This leaves room for a cluster.yml with the most access tokens, each with the most prefixes.
+"""
 
 _INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9]{0,29}|[1-9][0-9]{0,2}(_[0-9]{3}){1,9})")
 _DECIMAL: Final = re.compile(r"[-+]?((0|[1-9][0-9]{0,29})\.[0-9]*|\.[0-9]+)")
