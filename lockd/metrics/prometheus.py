@@ -15,6 +15,7 @@ from lockd.access.authorization import AccessPolicy
 from lockd.access.expiring_clients import ExpiringClients, client_name
 from lockd.access.redis_refusals import Cause
 from lockd.machine.apply import VERSION
+from lockd.machine.quotas import QUOTA_MAX
 from lockd.machine.state import State
 from lockd.metrics import modes, runs
 from lockd.metrics.disk import Disk
@@ -210,7 +211,7 @@ class NodeCollector(Collector):
 
     def _quotas(self) -> Iterator[Metric]:
         """Yields the metrics of the quotas that the caller may see, or nothing if there are none."""
-        quotas = self._sources.policy.quotas(self._credential)
+        quotas = [quota for quota in self._sources.policy.quotas(self._credential) if quota.most < QUOTA_MAX]
         labels = ["prefix", "identity", "counted"]
         used = Gauge("lockd_quota_used", "Holds, waiters, sessions or runs counted against a quota.", labels=labels)
         limit = Gauge("lockd_quota_max", "The limit that a quota sets.", labels=labels)

@@ -31,4 +31,7 @@ async def test_highest_limit_removes_that_limit_and_keeps_the_others():
         await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 0, "waiters": 7})
         answer = await http.post("/v1/quotas", json={"prefix": "ci/", "holds": 2**32 - 1})
         assert answer.json()["quota"] == {"prefix": "ci/", "identity": "", "waiters": {"most": 7, "used": 0}}
+        text = (await http.get("/metrics")).text
+        assert 'counted="waiters"' in text
+        assert 'counted="holds"' not in text
         assert (await http.post("/v1/lock", json={"name": "ci/a"})).json()["acquired"]
