@@ -1,6 +1,7 @@
 """Tests `lockd runs cancel`, `pause` and `resume` against a real node, and the commands that show or suggest them."""
 
 import json
+import re
 import shlex
 from concurrent.futures import ThreadPoolExecutor
 
@@ -106,8 +107,19 @@ def test_paused_job_is_shown_and_not_run_and_quiet_hosts_print_nothing(sh, cli):
     forgetting = cli("runs forget job --job")
     assert forgetting.exit_code == 1
     assert "Resume it first:\nlockd runs resume job" in forgetting.stderr
-    assert cli("runs resume job").exit_code == 0
+    resuming = cli("runs resume job")
+    assert resuming.exit_code == 0
+    assert "job is resumed" in resuming.stderr
     history = cli("history job").stdout
     assert "paused for 2h00m by " in history
     assert "resumed by " in history
     assert sh.run(f"{stderr.rpartition('record: ')[2].strip()} && {RUN} -- echo ran")[:2] == (0, "ran\n")
+
+
+def test_paused_job_is_not_said_to_be_due_at_a_time_that_it_skips(cli, lockd_server, lockd_client):
+    lockd_client.run_once("job", every=3600)(lambda: None)()
+    lockd_client.pause_job("job", 86_400, reason="repairs")
+    assert " after the pause " in cli("runs jobs").stdout
+    lockd_server.advance(7200)
+    lockd_client.resume_job("job")
+    assert re.search(r" by \d{4}-", cli("runs jobs").stdout)

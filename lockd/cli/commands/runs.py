@@ -6,7 +6,7 @@ import sys
 import time
 from contextlib import nullcontext, suppress
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 _RUN_HEADINGS = ("NAME", "KEY", "STATE", "REASON", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
 _JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "REASON", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
-_PERIOD_KEY = re.compile(r"(\d{4}-[-\dT:Z]+)/\d+[dhms]")
+_UTC_PERIOD_KEY = re.compile(r"(\d{4}-[-\dT:]+Z)/\d+[dhms]")
 
 _output_options = combined(output_option, click.option("--json", "as_data", is_flag=True, help="Same as -o json."))
 
@@ -227,6 +227,7 @@ def resume_command(name: str, output: str, as_data: bool, cluster: Cluster) -> N
         print_json({"name": name, "resumed": is_resumed})
     if not is_resumed:
         exits.fail(f"{escaped(name)} is not a paused job; {see('runs jobs')}", exits.ANSWER_IS_NO)
+    print_stderr(f"{escaped(name)} is resumed. The times that it has skipped are not made up.")
 
 
 def _not_a_job(name: str) -> str:
@@ -346,13 +347,18 @@ def _job_row(client: LockdClient, job: PeriodicJob) -> tuple[str, ...]:
 
 
 def _next_due(job: PeriodicJob) -> str:
-    """Says when a job is next due. With a period, that is when the next one starts, which only the key tells."""
-    key = _PERIOD_KEY.fullmatch(job.last_attempt.key) if job.every else None
-    with suppress(ValueError, OverflowError):  # Callers of the API choose their own keys.
-        if key:
-            start = datetime.fromisoformat(key[1]) + timedelta(seconds=job.every)
-            return _minute(start.timestamp()) if start.tzinfo else f"{start:%Y-%m-%d %H:%M} (job's zone)"
-    return _minute(job.due_at) if job.due_at else ""
+    """Says when a job is next due, in local time.
+
+    With a period, that is when the next one starts. Only the key of a short period tells that, because the cluster
+    does not know the time zone of a longer one. Either has started by `due_at`.
+    """
+    if job.paused:
+        return "after the pause"
+    has_skipped = job.pause is not None and (job.pause.until or 0) > job.last_attempt.began
+    if job.every and not has_skipped and (key := _UTC_PERIOD_KEY.fullmatch(job.last_attempt.key)):
+        with suppress(ValueError, OverflowError):  # Callers of the API choose their own keys.
+            return _minute(datetime.fromisoformat(key[1]).timestamp() + job.every)
+    return f"{'by ' if job.every else ''}{_minute(job.due_at)}" if job.due_at else ""
 
 
 def _minute(unix_time: float) -> str:

@@ -5,6 +5,7 @@ import re
 import shlex
 import socket
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, cast
@@ -78,11 +79,12 @@ def test_info_and_explain_show_the_run_once_keys_of_holders_and_waiters(lockd, l
 
 
 @pytest.mark.slow
-def test_periodic_job_is_next_due_when_its_next_period_starts(lockd, sh):
+def test_periodic_job_is_next_due_when_its_next_period_starts(lockd, sh, lockd_client):
     assert sh.run("lockd run daily --every 1d --timezone Asia/Tokyo -- true")[0] == 0
     assert sh.run("lockd run hourly --every 1h -- true")[0] == 0
     _, daily, hourly = lockd("runs", "jobs").stdout.splitlines()
-    assert " 00:00 (job's zone) " in daily
+    (job,) = lockd_client.periodic_jobs("daily")
+    assert f" by {time.strftime('%Y-%m-%d %H:%M', time.localtime(job.due_at))} " in daily
     assert re.search(r"\d:\d\d +[-\d]+ \d\d:00 ", hourly)
 
 
@@ -298,6 +300,15 @@ def test_refusal_of_an_output_file_says_how_to_restore_a_result_that_it_has_empt
 )
 def test_run_accepts_a_redirection_that_is_locked_is_a_log_cannot_be_skipped_or_would_hide_a_refusal(sh, line):
     assert sh.run(f"{line}; cat out") == (0, "rows\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("stderr", "warns"), [("2> log", True), ("2>&1; cp out log", False)])
+def test_skipped_run_warns_that_its_output_file_may_have_been_emptied(sh, lockd_client, stderr, warns):
+    lockd_client.run_once("job", key="v1")(lambda: None)()
+    _, log, _ = sh.run(f"lockd run job --once v1 -- echo rows > out {stderr}; cat log")
+    assert "is already done" in log
+    assert ("has just emptied the result" in log) is warns
 
 
 @pytest.mark.slow
