@@ -266,7 +266,8 @@ groups:
           summary: "The last attempt of the scheduled job {{ $labels.name }} failed, or its result was lost"
           runbook: docs/alerts.md#lockdperiodicjobfailed
           description: >-
-            Its command failed, its holder died or lost the lock, or a backup from during the run was restored.
+            Its command failed, an admin cancelled it, its holder died or lost the lock, or a backup from during the
+            run was restored.
             Use lockd runs list NAME to see where and when.
             The alert ends with the job's next success, or with lockd runs forget NAME --job.
 
