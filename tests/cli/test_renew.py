@@ -1,11 +1,14 @@
 """Tests `lockd renew` against a real node, whose clock the tests move."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from structlog.testing import capture_logs
 
+from lockd_client import LockLost
 from tests.cli.command import run
+from tests.support.eventually import TIMEOUT_S
 
 
 @pytest.fixture(autouse=True)
@@ -59,3 +62,17 @@ def test_hold_of_a_session_is_refused(cli, lockd_server):
         refused = cli(f"renew deploy --token {lock.token}")
     assert refused.exit_code == 65
     assert "belongs to a session" in refused.stderr
+
+
+def test_lock_without_a_ttl_is_refused_while_it_is_being_broken(cli, lockd_server):
+    lock = lockd_server.client().lock("deploy", ttl=0)
+    assert lock.acquire()
+    token = lock.token
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(lockd_server.client().break_hold, token, reason="it hangs")
+        assert lock.lost.wait(TIMEOUT_S)
+        refused = cli(f"renew deploy --token {token}")
+        with pytest.raises(LockLost):
+            lock.release()
+    assert refused.exit_code == 1
+    assert "is being broken" in refused.stderr

@@ -9,7 +9,7 @@ from lockd.machine.constants import DAY_MS
 from lockd.machine.versions import BASELINE
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
-from tests.server.modes import AUTH, OPS, TEAM, TTL_MS
+from tests.server.modes import AUTH, LEAD, OPS, TEAM, TTL_MS
 from tests.support.node import running, running_with_http
 
 DAILY: dict[str, Any] = {"name": "db/team/a", "mode": pb.ONCE, "key": "k", "schedule": "@daily", "due_in_ms": DAY_MS}
@@ -99,3 +99,11 @@ async def test_interventions_are_refused_and_change_nothing_while_the_version_is
             assert "until all its nodes are upgraded" in refusal.message
         (job,) = (await node.call("ListPeriodicJobs")).jobs
     assert (job.paused, job.last_attempt.held, job.last_attempt.is_final) == (False, True, False)
+
+
+async def test_admin_with_prefixes_can_intervene_only_under_them():
+    async with running(auth=AUTH) as node:
+        for method, fields in CALLS.items():
+            await ask(node, method, LEAD, **fields)
+            refusal = await refused(node, method, LEAD, **fields | {"name": "db/other/a"})
+            assert refusal.reason == "PERMISSION_DENIED"
