@@ -22,7 +22,7 @@ KINDS = {
     "single file": (OLDEST_PYTHON, "import lockd_http", "lockd_http.Client(os.environ['HTTP_ENDPOINT'], timeout=60)"),
 }
 HEAD = """
-import ctypes, glob, multiprocessing, os, signal, sys, threading, time
+import glob, multiprocessing, os, signal, sys, threading, time
 {imports}
 
 def take(_=None):
@@ -76,6 +76,8 @@ def run(request, cluster, tmp_path: Path):
 
 def test_worker_that_ends_with_os_exit_collects_its_process(run):
     main = """
+    import ctypes
+
     ctypes.CDLL(None).prctl(36, 1)  # PR_SET_CHILD_SUBREAPER makes orphans its children, as in a container.
     if not os.fork():
         take()
@@ -87,11 +89,11 @@ def test_worker_that_ends_with_os_exit_collects_its_process(run):
 
 def test_os_exit_gives_no_other_thread_the_gil_and_can_be_pickled(run):
     main = """
-    import pickle
+    import itertools, pickle  # Importing ctypes here would hide that os._exit() has to.
 
     def compute():
         go.acquire()
-        ctypes.PyDLL(None).pause()
+        sum(itertools.repeat(0))
 
     take()
     print(pickle.loads(pickle.dumps(os._exit)) is os._exit)
@@ -100,7 +102,7 @@ def test_os_exit_gives_no_other_thread_the_gil_and_can_be_pickled(run):
     go.acquire()
     threading.Thread(target=compute).start()
     go.release()
-    ctypes.PyDLL(None).usleep(100_000)
+    sum(range(5_000_000))  # The thread begins to wait for the GIL.
     os._exit(0)
     """
     assert run(main) == "True"
@@ -169,6 +171,19 @@ def test_first_process_of_a_container_collects_the_processes_of_killed_workers_a
     print(os.getpid(), os.WEXITSTATUS(os.waitpid(own, 0)[1]))
     """
     assert run(main, under=UNSHARE) == "1 7"
+
+
+@pytest.mark.external
+@pytest.mark.usefixtures("pid_namespaces")
+def test_first_process_gets_its_signals_only_in_its_own_threads(run):
+    main = """
+    [thread] = set(os.listdir("/proc/self/task")) - {"1"}
+    wait_until(lambda: len(sys._current_frames()) == 2)  # A thread blocks all signals while it starts.
+    print(signal.pthread_sigmask(signal.SIG_BLOCK, []))
+    blocked = open(f"/proc/self/task/{thread}/status").read().split("SigBlk:")[1].split()[0]
+    print(int(blocked, 16) >> signal.SIGTERM - 1 & 1)
+    """
+    assert run(main, under=UNSHARE).split() == ["set()", "1"]
 
 
 @pytest.mark.external
