@@ -7,6 +7,7 @@ override begins if its name can already be computed.
 
 import inspect
 import logging
+import math
 import threading
 import weakref
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from celery import Task
 from celery.exceptions import TaskPredicate
 
 from lockd_client import InvalidArgument, Lock, Slots
+from lockd_client._django.waits import limit_in_transaction
 from lockd_client.celery._delivery import Delivery, deliveries
 from lockd_client.celery._names import fitted
 from lockd_client.celery.clients import TEMPORARY, get_client, prefix
@@ -171,14 +173,11 @@ class Call:
 
     def _acquire(self, names: list[str | Slots], delivery: Delivery | None) -> None:
         task = self.task
-        lock = get_client(task.app).lock_all(
-            names,
-            task.lock_ttl,
-            wait=0 if delivery else None,
-            reason=task._reason(self.request.id),  # noqa: SLF001 - our own
-        )
-        with delivery.postponing() if delivery else nullcontext():
-            lock.__enter__()
+        reason = task._reason(self.request.id)  # noqa: SLF001 - our own
+        with limit_in_transaction(0 if delivery else math.inf, None) as wait:
+            lock = get_client(task.app).lock_all(names, task.lock_ttl, wait=wait, reason=reason)
+            with delivery.postponing() if delivery else nullcontext():
+                lock.__enter__()
         self._locks.enter_context(_releasing(lock))
         self._held += [(each, lock) for each in names]
 

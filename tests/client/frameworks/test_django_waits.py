@@ -7,13 +7,16 @@ from typing import Any
 
 import django.test
 import pytest
+from celery import Celery
+from django.core.management import BaseCommand, CommandError, call_command
 from django.db import connections, transaction
 from redis.exceptions import LockError
 
 from lockd.testing import InProcessLockd
 from lockd_client import DeadlockError, LockdClient, LockTimeout, Slots, distributed_lock, redis_lock
+from lockd_client.celery import LockedTask
 from lockd_client.distributed_lock.choice import CHOICE
-from lockd_client.django import atomic_lock, get_client
+from lockd_client.django import LockedCommandMixin, atomic_lock, get_client
 from tests.client.frameworks.django_settings import configure_django
 from tests.support.eventually import TIMEOUT_S
 
@@ -30,6 +33,19 @@ def acquire(lock: Any, **options: float) -> None:
     lock.release()
 
 
+class SkippableCommand(LockedCommandMixin, BaseCommand):  # type: ignore[misc]  # Django has no types.
+    lock_name = NAME
+    lock_wait = None
+    skip_if_locked = True
+
+    def handle(self, *_: object, **__: object) -> str:
+        return "ran"
+
+
+def run_command(**options: float) -> None:
+    assert call_command(SkippableCommand(), verbosity=0, **options) == "ran"
+
+
 WAITS: dict[str, tuple[str, Callable[..., None]]] = {
     "with": ("wait", lambda **limit: use(get_client().lock(NAME, **limit))),
     "acquire": ("timeout", lambda **limit: acquire(get_client().lock(NAME), **limit)),
@@ -39,6 +55,7 @@ WAITS: dict[str, tuple[str, Callable[..., None]]] = {
     "atomic_lock": ("wait", lambda **limit: use(atomic_lock(NAME, **limit))),
     "redis-py": ("blocking_timeout", lambda **limit: use(redis_lock.Lock(get_client(), NAME, **limit))),
     "distributed_lock": ("timeout", lambda **limit: acquire(distributed_lock.get_lock(NAME), **limit)),
+    "command": ("lock_wait", run_command),
 }
 """Each way to wait, with the argument that limits it."""
 
@@ -94,7 +111,17 @@ def test_wait_in_a_transaction_ends_after_30_seconds_and_names_its_argument(serv
         server.advance(29)
         assert server.waiters(NAME)
         server.advance(1)
-        with pytest.raises((LockTimeout, LockError), match=f"waiting for a row .* pass {argument}=SECONDS.$"):
+        advice = f"waiting for a row .* pass {argument}=SECONDS.$"
+        with pytest.raises((LockTimeout, LockError, CommandError), match=advice):
+            result.result(TIMEOUT_S)
+
+
+def test_direct_call_of_a_task_in_a_transaction_is_not_told_to_pass_an_argument_that_it_lacks(server, other):
+    app = Celery(set_as_current=False)
+    task = app.task(base=LockedTask, lock_name=NAME, shared=False)(use)
+    with other.lock(NAME), waiting(server, lambda: task(nullcontext()), transaction.atomic) as result:
+        server.advance(30)
+        with pytest.raises(LockTimeout, match=r"waiting for a row .* take the lock before it begins\.$"):
             result.result(TIMEOUT_S)
 
 
