@@ -12,9 +12,10 @@ from typing import Final
 from lockd.workflows.databases import Address, BadAddress, changes
 from lockd.workflows.event.memory import EventMemory, Version
 from lockd.workflows.steps import Failed, Run
-from lockd_client import LockdClient, PermissionDenied, RunRecord
+from lockd_client import LockdClient, PermissionDenied, RunRecord, Unavailable
 
 RUNS_MAX: Final = 5
+OUTAGE_PAUSE_S: Final = 1.0
 
 
 class Reading:
@@ -55,21 +56,27 @@ class Reading:
         if self._memory.repetitions and len(found) > len(new) and _restate(new, found[len(new)]):
             return ""
         if self._memory.repetitions + 1 >= RUNS_MAX:
+            pages = ", and VACUUM the file, because its pages are compared" if self._database.engine == "sqlite" else ""
             raise Failed(
                 f"{self._database} was changed during each of {RUNS_MAX} runs, last by {last.owner}, so the results "
                 "may mix two versions. Retry the job once the handovers have ended. If the process itself hands that "
-                "database over, it must produce the same content in each run"
+                f"database over, it must produce the same content in each run{pages}"
             )
         return f"{last.owner} {'has' if last.succeeded else 'may have'} changed {self._database} meanwhile"
 
     def _changes(self) -> list[RunRecord]:
+        """Returns the database's changes. It waits for lockd for as long as the job keeps its locks."""
         assert self._database
-        try:
-            return changes.changes_of(self._client, self._database)
-        except PermissionDenied:
-            raise Failed(
-                f"the service's token may not read whether handovers change {self._database}. Add the prefix job: to it"
-            ) from None
+        while True:
+            try:
+                return changes.changes_of(self._client, self._database)
+            except Unavailable:  # A retry of the step would repeat a command that has finished.
+                self._run.pause(OUTAGE_PAUSE_S)
+            except PermissionDenied:
+                raise Failed(
+                    f"the service's token may not read whether handovers change {self._database}. "
+                    "Add the prefix job: to it"
+                ) from None
 
 
 def _restate(new: list[RunRecord], earlier: RunRecord) -> bool:

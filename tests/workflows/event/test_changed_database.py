@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,7 +21,7 @@ from lockd.workflows.event import EventJob, Events, State, build_workflow, polli
 from lockd.workflows.handover.steps import metadata
 from lockd.workflows.steps import Failed
 from lockd.workflows.subprocesses import CommandResult
-from lockd_client import LockdClient, PermissionDenied
+from lockd_client import LockdClient, PermissionDenied, Unavailable
 from tests.support.eventually import eventually
 from tests.workflows.event.progress import is_now, messages, submit
 from tests.workflows.handover import samples
@@ -151,6 +152,7 @@ def test_job_fails_if_every_run_meets_a_correction_and_succeeds_in_a_retry(site,
     job = site.dump(lambda: site.hand_over(4), lambda: site.hand_over(5))
     assert job.state is State.FAILED
     assert "was changed during each of 2 runs, last by handover:h3" in job.message
+    assert "VACUUM the file" in job.message
     site.events.retry(job.process, job.id)
     assert site.dump(lambda: site.hand_over(6), job=job).state is State.COMPLETE
     assert site.runs == [3, 4, 5, 6]
@@ -193,6 +195,23 @@ def test_token_that_may_not_read_the_changes_fails_the_job_before_its_command_ru
     monkeypatch.setattr(changes, "changes_of", refuse)
     assert site.dump().message.endswith("Add the prefix job: to it")
     assert site.runs == []
+
+
+def test_command_that_ends_while_lockd_is_briefly_down_is_not_repeated(site, monkeypatch):
+    changes_of = changes.changes_of
+    site.meanwhile = iter([lambda: monkeypatch.setattr(changes, "changes_of", Mock(side_effect=Unavailable))])
+    job = site.work(site.submit(), lambda: monkeypatch.setattr(changes, "changes_of", changes_of))
+    assert job.state is State.COMPLETE
+    assert site.runs == [3]
+
+
+def test_command_that_reaches_its_time_limit_beside_a_correction_is_not_repeated(site):
+    def hang() -> CommandResult:
+        site.hand_over(4)
+        return CommandResult(-15, "", "", has_timed_out=True)
+
+    assert site.dump(hang).state is State.FAILED
+    assert site.runs == [3]
 
 
 def test_ehive_job_is_replaced_with_a_new_one_after_a_correction(site, hive):
