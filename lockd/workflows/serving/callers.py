@@ -36,6 +36,9 @@ VERIFYING_MAX = 16
 ASK_INTERVAL_S = 5.0
 """A cluster without authentication is asked this often whether it has got some."""
 
+FIRST_ASK_INTERVAL_S = 0.5
+"""The interval until the first answer, which the service's readiness waits for."""
+
 _EVERYTHING = Grant("", Role.ADMIN, ())
 
 log = structlog.get_logger("lockd.workflows")
@@ -45,6 +48,8 @@ class Callers:
     """Enforces the role and the prefixes of each caller. This base class requires no tokens, and allows everything."""
 
     requires_tokens = False
+    can_admit = True
+    """False while it is unknown whether callers need tokens."""
 
     def start(self) -> None: ...
 
@@ -147,10 +152,10 @@ class ClusterAuth(TokenAuth):
     """Requires access tokens from the moment at which the cluster is seen to. It admits nobody until lockd answers."""
 
     requires_tokens = False
+    can_admit = False
 
     def __init__(self, lockd: LockdSettings) -> None:
         super().__init__(lockd)
-        self._has_answered = False
         self._watch: asyncio.Future[None] | None = None
 
     def start(self) -> None:
@@ -158,7 +163,7 @@ class ClusterAuth(TokenAuth):
 
     async def identity(self, authorization: Sequence[str], _certificate: Certificate | None) -> Identity:
         """Returns the caller's identity. Raises Refused as TokenAuth does, or if lockd has yet to answer."""
-        if not self._has_answered:
+        if not self.can_admit:
             await self._ask()
         return await super().identity(authorization, None) if self.requires_tokens else Identity()
 
@@ -175,13 +180,13 @@ class ClusterAuth(TokenAuth):
         while not self.requires_tokens:
             with suppress(Refused):
                 await self._ask()
-            await asyncio.sleep(ASK_INTERVAL_S)
+            await asyncio.sleep(ASK_INTERVAL_S if self.can_admit else FIRST_ASK_INTERVAL_S)
 
     async def _ask(self) -> None:
         if await self._nodes.requires_tokens() and not self.requires_tokens:
             log.info("callers need access tokens, because the cluster requires them")
             self.requires_tokens = True
-        self._has_answered = True
+        self.can_admit = True
 
 
 def _grant_from(status: pb.StatusResponse) -> Grant:

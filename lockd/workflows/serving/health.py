@@ -119,8 +119,12 @@ class ServiceHealth:
         return {"event loop": ""}
 
     def ready(self) -> Checks:
-        """Returns the readiness checks. lockd is not among them, since jobs can be submitted while it is down."""
-        return {"running": "the service is stopping" if self.is_stopping else "", "database": self.latest.database}
+        """Returns the readiness checks. lockd need only have answered once, since jobs can then be submitted."""
+        return {
+            "running": "the service is stopping" if self.is_stopping else "",
+            "database": self.latest.database,
+            "authentication": "" if self._callers.can_admit else "lockd has not said yet whether it requires tokens",
+        }
 
     def text(self, accepted: str, credential: str) -> tuple[bytes, str]:
         """Returns the metrics and their media type. A caller with prefixes gets no totals, which count others' jobs."""

@@ -84,9 +84,22 @@ async def test_service_admits_nobody_until_lockd_has_answered(
     async with default_service(tmp_path, free_port()) as service:
         assert await status_of(service) == 503
         assert await status_of(service, "/v1/handovers/job/retry", verb="POST") == 503
-        assert await status_of(service, "/readyz") == 200
         monkeypatch.setattr(LockdNodes, "requires_tokens", AsyncMock(return_value=requires_tokens))
         assert await status_of(service) == expected
+
+
+@pytest.mark.slow
+async def test_service_is_alive_at_once_but_ready_only_when_lockd_has_answered(tmp_path, monkeypatch):
+    monkeypatch.setattr(callers, "FIRST_ASK_INTERVAL_S", 0.01)
+    async with default_service(tmp_path, free_port()) as service:
+        assert await status_of(service, "/livez") == 200
+        assert await status_of(service, "/readyz") == 503
+        monkeypatch.setattr(LockdNodes, "requires_tokens", AsyncMock(return_value=False))
+
+        async def is_ready():
+            return await status_of(service, "/readyz") == 200
+
+        await async_eventually(is_ready)
 
 
 async def test_callers_token_is_not_passed_to_a_remote_node_in_clear_text(monkeypatch):
