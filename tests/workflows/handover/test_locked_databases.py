@@ -61,6 +61,8 @@ def test_source_that_is_being_overwritten_is_accepted_and_checked_by_its_job(sit
     source = site.source(2, schema_version="99")
     with being_overwritten(source):
         run = site.run(source)
+    (problem,) = dry_run(site.settings, run.spec, threading.Event()).problems
+    assert "has schema_version 99" in problem
     with pytest.raises(Failed, match="has schema_version 99"):
         site.work(run)
     run.die()
