@@ -19,6 +19,7 @@ from lockd.workflows.databases.sqlite import swap as sqlite_swap
 from lockd.workflows.databases.sqlite.live import InUse
 from lockd.workflows.event import EventJob, Events, State, build_workflow, polling, reading
 from lockd.workflows.handover.steps import metadata
+from lockd.workflows.jobs.locks import JobLocks, LocksLost
 from lockd.workflows.steps import Failed
 from lockd.workflows.subprocesses import CommandResult
 from lockd_client import LockdClient, PermissionDenied, Unavailable
@@ -145,6 +146,22 @@ def test_content_of_a_swap_that_has_failed_is_not_taken_for_the_databases(site, 
 
     site.dump(fail_to_swap, lambda: site.hand_over(4))
     assert site.runs == [3, 3, 4]
+
+
+def test_two_changes_to_unknown_content_are_not_taken_for_the_same(site, lockd_client):
+    def roll_back(name: str) -> None:
+        with lockd_client.run_lock(changes._prefix_of(site.target) + name, changes.UNKNOWN, keep=changes.KEEP_S):
+            pass
+
+    site.dump(lambda: roll_back("a"), lambda: roll_back("b"))
+    assert site.runs == [3, 3, 3]
+
+
+def test_change_that_outlasts_its_jobs_locks_is_not_recorded_as_a_success(lockd_client):
+    locks = JobLocks(lockd_client, "handover:h1", lambda: None)
+    with pytest.raises(LocksLost), locks.recording("change", "content", changes.KEEP_S):
+        locks.close()
+    assert not lockd_client.run_record("change", "content").succeeded
 
 
 def test_job_fails_if_every_run_meets_a_correction_and_succeeds_in_a_retry(site, monkeypatch):
