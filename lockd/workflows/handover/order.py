@@ -6,14 +6,15 @@ therefore leaves a mark before its copy becomes final, and calls check_not_overt
 """
 
 import os
+from functools import partial
 from typing import NamedTuple, Self
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.databases.fingerprint import Fingerprint, digest
-from lockd.workflows.databases.heartbeat import Activity
+from lockd.workflows.databases.heartbeat import Activity, Heartbeat
 from lockd.workflows.databases.identity import identity_of
-from lockd.workflows.databases.sqlite.copy import has_other_page_size
+from lockd.workflows.databases.sqlite.copy import is_by_rows, outline
 from lockd.workflows.handover.memory import Copy, HandoverMemory
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
@@ -33,6 +34,7 @@ class Copied(NamedTuple):
     address: str
     identity: str = _UNKNOWN
     rows: str = _UNKNOWN
+    """The checked rows, or a SQLite file's outline. Up to release 0.19, it was all rows of such a file too."""
 
     @classmethod
     def between(cls, source: Address, target: Address) -> Self:
@@ -67,9 +69,7 @@ def subject_of(database: Address) -> str:
 
 def leave_mark(run: Run, copy: Copy, source: Address, target: Address) -> None:
     """Tells older handovers that this one has replaced a database. The caller must hold the database's lock."""
-    rows, state = _checked_rows(run), HandoverMemory(run).checked
-    if state and rows != _UNKNOWN and target.engine == "sqlite" and has_other_page_size(target, fingerprint_in(state)):
-        rows = _rows(databases.fingerprint_of(target, run.check))  # The swap has converted the copy.
+    rows = _outline(run, target) if target.engine == "sqlite" else _checked_rows(run)
     copied = Copied.between(source, target)._replace(identity=_hash(identity_of(target)), rows=rows)
     run.set_mark(copy.name, copied.as_mark(target))
 
@@ -120,18 +120,29 @@ def _is_alias(settings: Settings, run: Run, target: Address, theirs: Copied) -> 
         return False
     if not databases.exists(target):
         return False
-    kinds = (False, True) if target.engine == "sqlite" else (True,)  # A mark does not say which kind it has.
-    found = (take_fingerprint(settings, run, target, Activity.TARGET_CHECKSUMS, by_rows=each) for each in kinds)
-    return theirs.rows in map(_rows, found)
+    read = partial(take_fingerprint, settings, run, target, Activity.TARGET_CHECKSUMS)
+    if target.engine == "sqlite" and theirs.rows == _outline(run, target):
+        checked = _checked(run)
+        return checked is None or checked != read(by_rows=is_by_rows(checked))
+    return theirs.rows == _rows(read(by_rows=True))
+
+
+def _checked(run: Run) -> Fingerprint | None:
+    state = HandoverMemory(run).checked
+    return None if state is None or is_from_earlier_version(state) else fingerprint_in(state)
 
 
 def _checked_rows(run: Run) -> str:
-    state = HandoverMemory(run).checked
-    return _UNKNOWN if state is None or is_from_earlier_version(state) else _rows(fingerprint_in(state))
+    checked = _checked(run)
+    return _rows(checked) if checked else _UNKNOWN
 
 
 def _rows(fingerprint: Fingerprint) -> str:
     return _hash(dict(fingerprint.tables))
+
+
+def _outline(run: Run, database: Address) -> str:
+    return _hash(["outline", outline(database, Heartbeat(run.check))])  # It never equals a hash of all rows.
 
 
 def _without_assembly(name: str) -> str:

@@ -1,5 +1,6 @@
 """Tests the fingerprint of a SQLite file's pages, and when a swap saves its target's former content."""
 
+import io
 import os
 import sqlite3
 import subprocess
@@ -92,6 +93,23 @@ def test_copy_with_a_flipped_byte_is_refused(tmp_path, target, monkeypatch, offs
 def test_file_that_cannot_be_read_to_its_end_has_no_checksum(target):
     with pytest.raises(OSError, match="could not be read to the end"):
         pages.checksum(target.path, PAGE, os.path.getsize(target.path) // PAGE + 1, lambda _done: None)
+
+
+def test_header_that_cannot_be_read_is_an_error(target, monkeypatch):
+    monkeypatch.setattr(pages, "_stream", lambda _path: io.BytesIO())
+    with pytest.raises(OSError, match="header could not be read"):
+        pages.header(target.path)
+
+
+def test_checksum_ignores_the_lock_page_but_not_the_next_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(pages, "_LOCK_PAGE", files.STEP_BYTES)  # The real one is at 1 GiB.
+
+    def checksum(last_pages: bytes) -> str:
+        (tmp_path / "file").write_bytes(bytes(files.STEP_BYTES) + last_pages)
+        return pages.checksum(str(tmp_path / "file"), PAGE, files.STEP_BYTES // PAGE + 2, lambda _done: None)
+
+    assert checksum(b"x" * PAGE + bytes(PAGE)) == checksum(bytes(2 * PAGE))
+    assert checksum(bytes(PAGE) + b"x" * PAGE) != checksum(bytes(2 * PAGE))
 
 
 def test_reading_the_pages_keeps_this_processs_locks(target):

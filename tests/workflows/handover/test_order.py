@@ -13,8 +13,8 @@ from functools import partial
 
 import pytest
 
-from lockd.workflows.databases import Address
-from lockd.workflows.databases.sqlite import pages
+from lockd.workflows.databases import Address, fingerprint_of
+from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.handover import order, record_order
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.steps import metadata
@@ -151,11 +151,18 @@ def test_late_handover_is_stopped_although_it_reaches_its_target_through_a_tunne
     assert len(rows(target, "SELECT * FROM gene")) == 5
 
 
-@pytest.mark.parametrize("newer", ["has the same page size", "is converted", "has a mark by rows"])
-def test_late_handover_is_stopped_although_its_target_is_under_another_mount_point(service, monkeypatch, newer):
+@pytest.fixture
+def mounted(service, monkeypatch):
+    """Returns a file that has the identity of the service's target, as another mount point or a clone would."""
     monkeypatch.setattr(order, "identity_of", lambda database: database.name)
     service.settings = replace(service.settings, dispatch={})
-    mounted = samples.sqlite(service.folder / "web" / f"{samples.CORE}.db", genes=1)
+    return samples.sqlite(service.folder / "web" / f"{samples.CORE}.db", genes=1)
+
+
+@pytest.mark.parametrize("newer", ["has the same page size", "is converted", "is maintained", "has a mark by rows"])
+def test_late_handover_is_stopped_although_its_target_is_under_another_mount_point(
+    service, mounted, monkeypatch, newer
+):
     if newer == "is converted":
         with closing(sqlite3.connect(mounted.path)) as connection:
             connection.executescript("PRAGMA page_size = 1024; VACUUM; PRAGMA journal_mode = WAL")
@@ -163,18 +170,29 @@ def test_late_handover_is_stopped_although_its_target_is_under_another_mount_poi
     service.submit(service.source(5), "second", mounted)
     with monkeypatch.context() as patch:
         if newer == "has a mark by rows":  # Releases up to 0.19 left only those.
-            patch.setattr(pages, "are_in_file", lambda _database: False)
+            patch.setattr(order, "_outline", lambda _run, file: order._rows(fingerprint_of(file, by_rows=True)))
         assert work(service, "second").state is State.SUCCEEDED
+    if newer == "is maintained":
+        with closing(sqlite3.connect(mounted.path)) as connection:
+            connection.executescript("CREATE INDEX names ON gene (stable_id); ANALYZE; VACUUM")
     shutil.copy(mounted.path, service.target.path)
     assert_overtaken(work(service, "first"))
 
 
-def test_newer_handover_to_a_clone_does_not_stop_an_older_one(service, monkeypatch):
-    monkeypatch.setattr(order, "identity_of", lambda database: database.name)
-    service.settings = replace(service.settings, dispatch={})
-    samples.sqlite(service.folder / "staging" / f"{samples.CORE}.db", genes=1)
+def test_late_handover_under_another_mount_point_succeeds_if_it_has_the_same_content(service, mounted):
     service.submit(service.source(3), "first")
-    service.submit(service.source(5), "second", Address.of(f"sqlite:///{service.folder}/web/{samples.CORE}.db"))
+    service.submit(samples.sqlite(service.folder / "other" / f"{samples.CORE}.db", genes=3), "second", mounted)
+    assert work(service, "second").state is State.SUCCEEDED
+    shutil.copy(mounted.path, service.target.path)
+    assert work(service, "first").state is State.SUCCEEDED
+
+
+@pytest.mark.parametrize("difference", [{"genes": 4}, {"genes": 5, "species__division": "Ensembl"}])
+def test_newer_handover_to_a_clone_does_not_stop_an_older_one(service, mounted, monkeypatch, difference):
+    monkeypatch.setattr(sqlite_copy, "OUTLINE_ROWS", 2)
+    samples.sqlite(service.folder / "staging" / f"{samples.CORE}.db", **difference)
+    service.submit(service.source(3), "first")
+    service.submit(service.source(5), "second", mounted)
     assert work(service, "second").state is State.SUCCEEDED
     assert work(service, "first").state is State.SUCCEEDED
 
