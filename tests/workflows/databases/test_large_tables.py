@@ -1,22 +1,26 @@
 """A large InnoDB table is read and copied in ranges, gets its indexes after its rows, and ends up like its source."""
 
 import re
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import replace as changed
 from unittest.mock import Mock
 
+import pymysql
 import pytest
 
 from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore
 from lockd.workflows.databases.connections import _MySQLConnection
 from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
 from lockd.workflows.databases.heartbeat import Activity, Progress
-from lockd.workflows.databases.mysql import late_indexes, ranges
+from lockd.workflows.databases.mysql import late_indexes, ranges, tools
 from lockd.workflows.databases.mysql import rows as mysql_rows
 from lockd.workflows.databases.mysql.connection import copy_session, first_column, open_session
 from lockd.workflows.databases.mysql.schema import read_schema
 from lockd.workflows.databases.preflight import CopyOptions
-from lockd.workflows.steps import Failed, Stopped
+from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.support.eventually import eventually
 from tests.workflows import small_disk
 from tests.workflows.databases.rich import create, rows
@@ -189,6 +193,47 @@ def test_copy_is_refused_if_every_pass_has_the_same_wrong_range(source, target, 
         copy(source, target, TOKEN)
 
 
+def test_ranges_take_turns_if_the_source_admits_fewer_connections_than_there_are_threads(source, target, monkeypatch):
+    querying, select = tools.querying, mysql_rows._select
+    lock, user = f"'{source.name}'", f"'{target.name[-16:]}'@'127.0.0.1'"
+    expected = fingerprint_of(source)
+    with open_session(source) as execute:
+        execute(f"CREATE USER {user} WITH MAX_USER_CONNECTIONS 3")
+        execute(f"GRANT SELECT ON {source.name}.* TO {user}")
+        execute(f"DO GET_LOCK({lock}, 0)")
+
+        @contextmanager
+        def querying_and_releasing(database, query):
+            with querying(database, query) as client:
+                if not client.wait_for_login():
+                    refusals.append(query)
+                    with releasing:
+                        execute(f"DO RELEASE_LOCK({lock})")
+                yield client
+
+        refusals: list[str] = []
+        releasing = threading.Lock()
+        wait = f"DO GET_LOCK({lock}, 600), RELEASE_LOCK({lock}); "  # No range ends before the first refusal.
+        monkeypatch.setattr(mysql_rows, "_select", lambda table, version: wait + select(table, version))
+        monkeypatch.setattr(tools, "querying", querying_and_releasing)
+        copy(changed(source, user=target.name[-16:], password=""), target, TOKEN, expected=expected)
+        execute(f"DROP USER {user}")
+    assert refusals
+    replace(target, TOKEN)
+    assert fingerprint_of(target) == expected
+
+
+def test_copy_gives_the_reason_if_the_source_admits_no_client_at_all(source, target, monkeypatch):
+    querying = tools.querying
+
+    def querying_as_a_stranger(database, query):
+        return querying(changed(database, user="stranger", password="x") if "gene" in query else database, query)
+
+    monkeypatch.setattr(tools, "querying", querying_as_a_stranger)
+    with pytest.raises(Failed, match="user or password is wrong"):
+        copy(source, target, TOKEN)
+
+
 @pytest.mark.parametrize("case", INDEXES)
 def test_last_indexes_are_built_after_the_rows_unless_the_table_needs_them(server, new_name, sent, case):
     indexes, late = INDEXES[case]
@@ -197,6 +242,47 @@ def test_last_indexes_are_built_after_the_rows_unless_the_table_needs_them(serve
     assert_is_copied(source, server.with_name(new_name()))
     last = matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")[-1]
     assert re.findall(r"ADD (?:UNIQUE )?KEY `(\w)", last) == late.split()
+
+
+def test_table_with_a_full_text_index_has_one_writer(mariadb, new_name, target, sent):
+    assert_is_copied(
+        with_genes(mariadb.with_name(new_name()), "(n INT PRIMARY KEY, t TEXT, FULLTEXT (t))", "n, n"), target
+    )
+    assert len(matching(sent, "INSERT INTO `gene`")) == 1
+
+
+def test_table_with_a_history_is_copied_whole_and_with_its_indexes(mariadb, new_name, target, sent):
+    source = with_genes(mariadb.with_name(new_name()), f"{GENE[0]} WITH SYSTEM VERSIONING", GENE[1])
+    assert_is_copied(source, target)
+    assert len(matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")) == 1
+
+
+def test_indexes_of_related_tables_are_built_on_one_connection(source, target, sent):
+    with open_session(source) as execute:
+        execute("CREATE TABLE exon (n INT PRIMARY KEY, a INT, KEY (a), FOREIGN KEY (n) REFERENCES gene (n))")
+        execute("INSERT INTO exon SELECT n, a FROM gene")
+    has_rows, building = threading.Event(), []
+
+    def note(statement):
+        if statement.startswith("INSERT INTO `gene`"):
+            has_rows.set()
+        elif statement.startswith("ALTER TABLE") and has_rows.is_set():
+            building.append(threading.current_thread())
+
+    sent.side_effect = note
+    copy(source, target, TOKEN)
+    assert len(building) == 2
+    assert building[0] is building[1]
+
+
+def test_temporary_error_in_an_index_build_does_not_give_up_the_late_indexes(source, target, sent):
+    def time_out(statement):
+        if statement.startswith("ALTER TABLE `gene` ADD") and matching(sent, "INSERT INTO `gene`"):
+            raise pymysql.err.OperationalError(1205, "Lock wait timeout exceeded")
+
+    sent.side_effect = time_out
+    with pytest.raises(TryAgain, match=r"table gene: .* others are using it"):
+        copy(source, target, TOKEN)
 
 
 def test_table_keeps_its_indexes_if_the_server_would_restore_them_differently(source, target, sent, monkeypatch):

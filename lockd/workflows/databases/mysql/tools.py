@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import IO
@@ -44,14 +45,20 @@ class Client:
         self._address, self._process, self._errors, self._script = address, process, errors, script
         self._connection_id: int | None = None
 
-    def read(self, size: int = -1) -> bytes:
-        """Returns the next `size` bytes of the result of querying(), or fewer at its end."""
+    def wait_for_login(self) -> bool:
+        """Returns whether the client of querying() has got a connection. If not, finish() says why."""
         assert self._process.stdout is not None
         if self._connection_id is None:
             with waiting(Wait(self._address)):
                 line = self._process.stdout.readline().strip()
             self._connection_id = int(line) if line.isdigit() else 0
-        with waiting(Wait(self._address, self._connection_id, self._script)):
+        return self._connection_id > 0
+
+    def read(self, size: int = -1) -> bytes:
+        """Returns the next `size` bytes of the result of querying(), or fewer at its end."""
+        assert self._process.stdout is not None
+        self.wait_for_login()
+        with waiting(Wait(self._address, self._connection_id or 0, self._script)):
             return self._process.stdout.read(size)
 
     def kill(self) -> None:
@@ -78,6 +85,34 @@ class Client:
         if error := _ERROR.search(text):  # The client prints the statement first, which may contain data.
             raise translate_error(self._address, Exception(int(error[1]), text[error.start() :]))
         raise TryAgain(f"{self._address}: the client exited with {self._process.returncode}: {text or 'no message'}")
+
+
+class Turns:
+    """Lets any number of threads run a client at once, until the server shows that it admits fewer."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._running = 0
+        self._limit = sys.maxsize
+
+    @contextmanager
+    def taking(self) -> Iterator[bool]:
+        """Waits for a turn, and yields whether the limit could still be lowered."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._running < self._limit)
+            self._running += 1
+            is_reducible = self._limit > 1
+        try:
+            yield is_reducible
+        finally:
+            with self._changed:
+                self._running -= 1
+                self._changed.notify()
+
+    def reduce(self) -> None:
+        """Limits the turns to as many as other threads have now. The caller must have one."""
+        with self._changed:
+            self._limit = max(1, min(self._limit, self._running - 1))
 
 
 def run(database: Address, script: bytes) -> None:
