@@ -75,6 +75,7 @@ class HandoverMemory(JobMemory):
     """Presents the memory of a handover."""
 
     checked = Field[State | None]("checked", None)  # the state of the source that passed the datachecks
+    write_times = Field[str | None]("write_times", None)  # those of the source before its fingerprint was taken
     is_loaded = Field("loaded", False)  # The target keeps its new content, whatever happens next.
     is_resumed = Field("resumed", False)  # It was retried after that, and must look for newer handovers.
     retry_prefixes = Field[Sequence[str]]("retry_prefixes", ())  # those of the caller who retried it
@@ -98,8 +99,8 @@ class HandoverMemory(JobMemory):
             self.datacheck_job.reset()
         self.store.remember(checking=state, checked=None)
 
-    def pass_checks(self, state: State) -> None:
-        self.store.remember(checking=None, checked=state)
+    def pass_checks(self, state: State, write_times: str | None) -> None:
+        self.store.remember(checking=None, checked=state, write_times=write_times)
 
     def set_remaining_work(self, events: Sequence[Mapping[str, Any]], superseded: Sequence[str]) -> None:
         self.store.remember(events=events, superseded=superseded)

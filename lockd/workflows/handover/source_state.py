@@ -1,12 +1,17 @@
 """Detects whether a source still has the content that passed the datachecks.
 
-The source's shared lock only keeps out programs that ask lockd, and it lapses during a crash. Timestamps are no help
-either: servers cache them, round them to seconds and forget them on restart. So the content itself is compared.
+The source's shared lock only keeps out programs that ask lockd, and it lapses during a crash. Timestamps prove nothing
+either: servers cache them, round them to seconds and forget them on restart. So the content itself is compared, and
+timestamps only decide whether that is done before the copy as well as after it.
 """
 
+import os
+from contextlib import suppress
+
 from lockd.workflows.databases import Address, fingerprint_of
-from lockd.workflows.databases.fingerprint import Content, Fingerprint
+from lockd.workflows.databases.fingerprint import Content, Fingerprint, digest
 from lockd.workflows.databases.heartbeat import Activity
+from lockd.workflows.databases.mysql import schema
 from lockd.workflows.handover.progress import ProgressMessage
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.steps import Run
@@ -26,6 +31,18 @@ def take_fingerprint(
     """
     threads = settings.copy_options.threads
     return fingerprint_of(database, run.check, threads, ProgressMessage(run), activity, by_rows=by_rows)
+
+
+def write_times_of(source: Address) -> str | None:
+    """Returns a text that a write to a source normally changes, or None if there is none. Raises TryAgain, Failed."""
+    if source.engine == "mysql":
+        return schema.write_times(source)
+    path, times = os.path.realpath(source.path), []
+    for file in (path, f"{path}-wal"):
+        with suppress(OSError):  # The fingerprint reports a missing source.
+            found = os.stat(file)
+            times += [found.st_mtime_ns] if found.st_size else []  # Any reader creates an empty log.
+    return digest(times)
 
 
 def state_of(found: Fingerprint) -> State:

@@ -1,18 +1,24 @@
 """The copy step puts only the content that passed the datachecks on the target."""
 
+import os
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
+from lockd.workflows.databases.mysql import connection
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.handover import Settings
-from lockd.workflows.handover.source_state import fingerprint_in, state_of
+from lockd.workflows.handover.source_state import fingerprint_in, state_of, take_fingerprint, write_times_of
 from lockd.workflows.handover.steps import copy as copy_step
+from lockd.workflows.handover.steps import datachecks as datachecks_step
 from lockd.workflows.settings import BadSetting
 from lockd.workflows.steps import Failed
+from tests.support.eventually import eventually
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import genes
 from tests.workflows.handover.site import Killed, Site
@@ -125,6 +131,102 @@ def test_mysql_source_that_changes_between_the_datachecks_and_the_copy_is_checke
         site.work(run, add_bad_gene)
     run.die()
     assert not databases.exists(target)
+
+
+@pytest.fixture(params=["sqlite", "sqlite-wal", "mariadb"])
+def idle(request, site):
+    """Yields a source that nobody is writing to, and a target for it."""
+    if request.param == "mariadb":
+        server, new_name = request.getfixturevalue("mariadb"), request.getfixturevalue("new_name")
+        source = samples.make(server.with_name(new_name()), 3)
+        yield source, server.with_name(new_name())
+        return
+    source = site.source(3)
+    with closing(sqlite3.connect(source.path)) as reader:  # It keeps the writes of others in the log.
+        if request.param == "sqlite-wal":
+            reader.executescript("PRAGMA journal_mode = WAL; SELECT * FROM gene")
+        os.utime(source.path, (0, 0))
+        yield source, site.target()
+
+
+def write(database: Address, statement: str) -> None:
+    with databases.connected(database, write=True) as writer:
+        writer.exec_driver_sql(statement)
+
+
+@pytest.mark.slow
+def test_source_without_signs_of_a_write_is_not_read_between_the_datachecks_and_the_copy(site, idle, monkeypatch):
+    source, target = idle
+    eventually(lambda: write_times_of(source))
+    monkeypatch.delattr(copy_step, "is_as_checked")
+    site.work(site.run(source, tgt_uri=target.uri))
+    assert databases.fingerprint_of(target) == databases.fingerprint_of(source)
+
+
+@pytest.mark.slow
+def test_bad_row_that_is_missing_from_the_datachecks_until_the_copy_begins_is_not_installed(site, idle, monkeypatch):
+    source, target = idle
+    write(source, "INSERT INTO gene VALUES (-5, 'bad')")
+    eventually(lambda: write_times_of(source))
+    run_checks, copy = datachecks_step.run_checks, databases.copy
+
+    def hide_and_check(*arguments):
+        monkeypatch.setattr(datachecks_step, "run_checks", run_checks)
+        write(source, "DELETE FROM gene WHERE gene_id = -5")
+        return run_checks(*arguments)
+
+    def restore_and_copy(*arguments, **options):
+        write(source, "REPLACE INTO gene VALUES (-5, 'bad')")
+        copy(*arguments, **options)
+
+    # A deleted row would leave traces in SQLite's pages.
+    monkeypatch.setattr(datachecks_step, "take_fingerprint", lambda *given, **_: take_fingerprint(*given, by_rows=True))
+    monkeypatch.setattr(datachecks_step, "run_checks", hide_and_check)
+    monkeypatch.setattr(databases, "copy", restore_and_copy)
+    run = site.run(source, tgt_uri=target.uri)
+    with pytest.raises(Failed, match="datachecks found problems"):
+        site.work(run)
+    run.die()
+    assert not databases.exists(target)
+
+
+@pytest.mark.slow
+def test_table_that_was_written_to_in_this_second_has_no_write_time(mariadb, new_name, monkeypatch):
+    source = samples.make(mariadb.with_name(new_name()), 3)
+    with open_session(source) as execute:
+        [[last]] = execute(
+            "SELECT UNIX_TIMESTAMP(MAX(UPDATE_TIME)) FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
+        )
+    monkeypatch.setattr(connection, "COPY_SETTINGS", f"{connection.COPY_SETTINGS}, timestamp = {last}")
+    assert write_times_of(source) is None
+
+
+@pytest.mark.slow
+def test_sqlite_source_that_release_0_19_has_fingerprinted_by_rows_is_not_checked_again(site):
+    source = site.source(3)
+    run = site.run(source)
+
+    def store_as_0_19(step: str) -> None:
+        if step == "copy":
+            run.remember(checked=state_of(databases.fingerprint_of(source, by_rows=True)), write_times=None)
+
+    site.work(run, store_as_0_19)
+    assert not any("repeating the datachecks" in message for message in run.messages)
+    assert genes(site.target()) == 3
+
+
+@pytest.mark.slow
+def test_datachecks_may_use_a_scratch_table_in_a_sqlite_source(site, monkeypatch):
+    source, run_checks = site.source(3), datachecks_step.run_checks
+
+    def check_with_scratch_table(*arguments):
+        with closing(sqlite3.connect(source.path)) as checker:
+            checker.executescript("PRAGMA secure_delete = OFF; CREATE TABLE t AS SELECT randomblob(99); DROP TABLE t")
+        return run_checks(*arguments)
+
+    monkeypatch.setattr(datachecks_step, "run_checks", check_with_scratch_table)
+    site.work(site.run(source))
+    assert genes(site.target()) == 3
 
 
 @pytest.mark.slow

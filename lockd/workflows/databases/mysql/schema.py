@@ -68,6 +68,19 @@ def default_collation(execute: Execute) -> str:
     return first_column(execute, "SELECT @@collation_database")[0]
 
 
+def write_times(database: Address) -> str | None:
+    """Returns a hash of the times at which the tables were last written to, as far as the server knows them.
+
+    It is None if one of them is this very second, in which another write would not change it.
+    """
+    with copy_session(database) as execute:
+        found = execute(
+            "SELECT TABLE_NAME, CREATE_TIME, UPDATE_TIME, CREATE_TIME >= NOW() OR UPDATE_TIME >= NOW()"
+            " FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE()"
+        )
+    return None if any(row[-1] == "1" for row in found) else digest({row[0]: row[1:3] for row in found})
+
+
 def fingerprint(database: Address, threads: int, heartbeat: Heartbeat, activity: Activity) -> Fingerprint:
     schema = read_schema(database)
     return Fingerprint(schema.digest, contents(database, schema.tables.values(), threads, heartbeat, activity))
