@@ -183,6 +183,16 @@ def test_postponed_callback_that_fails_cancels_the_later_ones_unless_it_is_robus
     assert "callback" in caplog.text
 
 
+def test_postponed_callbacks_of_an_inherited_transaction_are_left_to_the_parent(monkeypatch):
+    seen = []
+    with transaction.atomic("archive"):
+        with atomic_lock("a"):
+            transaction.on_commit(lambda: seen.append(True))
+        as_after_a_fork = [connections["archive"].atomic_blocks]
+        monkeypatch.setattr("lockd_client._django.connections._inherited_blocks", as_after_a_fork)
+    assert seen == []
+
+
 def test_lock_outlasts_its_atomic_block_until_the_manual_commit_if_autocommit_is_off(server):
     transaction.set_autocommit(False)
     with transaction.atomic():

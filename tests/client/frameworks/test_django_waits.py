@@ -18,7 +18,7 @@ from lockd_client.celery import LockedTask
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.django import LockedCommandMixin, atomic_lock, get_client
 from tests.client.frameworks.django_settings import configure_django
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 NAME = "/a"
 
@@ -175,3 +175,22 @@ def test_transaction_that_would_wait_for_its_own_kept_slots_is_not_told_to_relea
         use(get_client().lock_all(["b", Slots(NAME, slots=1)]))
         with pytest.raises(DeadlockError, match="keeps its locks until it ends. .* take it only once"):
             use(get_client().semaphore(NAME, slots=1))
+
+
+def test_upgrade_of_an_atomic_lock_without_a_limit_ends_too(server, other):
+    def upgrade() -> None:
+        try:
+            with atomic_lock(NAME, shared=True):
+                use(atomic_lock(NAME))
+        finally:
+            connections.close_all()
+
+    def has_ended() -> bool:
+        server.advance(5)
+        return result.done()
+
+    with ThreadPoolExecutor(1) as pool, other.lock(NAME, shared=True):
+        result = pool.submit(upgrade)
+        eventually(has_ended)
+        with pytest.raises(LockTimeout, match="exclusive: others hold it. .* ends after 30 seconds"):
+            result.result()

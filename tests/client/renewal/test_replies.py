@@ -244,6 +244,19 @@ def test_taken_hold_stays_in_the_replies_after_the_nodes_have_forgotten_it(node,
     assert other.owned
 
 
+def test_session_is_not_extended_by_a_reply_that_cannot_list_its_taken_holds(node, renew, one_taken, monkeypatch):
+    taken, _, lease = one_taken
+    monkeypatch.setattr("lockd_client._renewer.TAKEN_MAX", 1)
+    report_as_taken(node, 1001)
+    listing, shared = lease.listing, lease.listing.launcher.table
+    last = shared.reply(listing.slot, listing.serial)
+    shared.write_reply(listing.slot, last._replace(left=1))  # This makes the next renewal due.
+    renew(lease)
+    eventually(lambda: shared.note(listing.slot, listing.serial).text != "no node answered")
+    assert "too many" in shared.note(listing.slot, listing.serial).text
+    assert listing.renewal(now()).taken == (taken._holding.token,)
+
+
 def test_reply_leaves_out_the_taken_holds_that_the_program_knows_of(node, client, renew, one_taken):
     *_, lease = one_taken
     with client._transport.locked_engine() as engine:
