@@ -52,7 +52,7 @@ KEYS = {  # Each has the definition of a table, and the values of its row number
 }
 UNDIVIDED = {
     "no key": ("(n INT, KEY (n))", "n MOD 5"),
-    "prefix": ("(k TEXT, PRIMARY KEY (k(5)))", "CONCAT(n, '-----')"),
+    "prefix": ("(k VARCHAR(20), PRIMARY KEY (k(5)))", "CONCAT(n, '-----')"),
     "enum": ("(e ENUM('z', 'a'), n INT, PRIMARY KEY (e, n))", "n MOD 2 + 1, n"),
     "no padding": ("(k CHAR(9) COLLATE latin1_nopad_bin PRIMARY KEY)", "CONCAT(n DIV 2, IF(n MOD 2, '', '\\t'))"),
     "myisam": ("(n INT PRIMARY KEY) ENGINE=MyISAM", "n"),
@@ -242,6 +242,12 @@ def test_last_indexes_are_built_after_the_rows_unless_the_table_needs_them(serve
     assert_is_copied(source, server.with_name(new_name()))
     last = matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")[-1]
     assert re.findall(r"ADD (?:UNIQUE )?KEY `(\w)", last) == late.split()
+
+
+def test_table_gets_new_statistics_after_its_indexes_are_built(server, new_name, sent):
+    source = with_genes(server.with_name(new_name()), *GENE)
+    copy(source, server.with_name(new_name()), TOKEN)
+    assert matching(sent, "(INSERT INTO|ALTER TABLE|ANALYZE TABLE) `gene`")[-1].startswith("ANALYZE")
 
 
 def test_table_with_a_full_text_index_has_one_writer(mariadb, new_name, target, sent):

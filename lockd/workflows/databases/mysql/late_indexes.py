@@ -58,6 +58,8 @@ class LateIndexes:
             for table in group:
                 with labelling_errors(self._scratch, f"table {table.name}"):
                     is_built[table.name] = _try_to_alter(execute, table, _additions(self._dropped[table.name]))
+                    if is_built[table.name]:  # MySQL may still have the statistics of the table's first few rows.
+                        execute(f"ANALYZE TABLE {quoted(table.name)}")
 
         def recreate(execute: Execute, table: Table) -> None:
             with labelling_errors(self._scratch, f"table {table.name}"):
