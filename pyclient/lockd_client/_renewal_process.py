@@ -18,6 +18,7 @@ import select
 import socket
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 TYPE_CHECKING = False  # Importing `typing` would slow the start.
@@ -63,15 +64,23 @@ def check_release(release: str) -> None:
         sys.exit(f"lockd-client {installed} has been installed over the program's {release}, so restart the program")
 
 
-def load_renewer(release: str, table: mmap.mmap, settings: dict[int, bytes]) -> Renewer:
+def load_renewer(
+    release: str, table: mmap.mmap, settings: dict[int, bytes], overdue: Callable[[], list[int]]
+) -> Renewer:
     sys.path[:] = os.environ["PYTHONPATH"].split(os.pathsep)
     gc.disable()  # Looking for garbage among the modules, now or later, would add a quarter to the time.
     try:
+        from lockd_client._renewal.stopgap import Stopgap
+    finally:
+        check_release(release)
+    sys.meta_path.insert(0, Stopgap(table, settings, overdue))
+    try:
         from lockd_client._renewer import Renewer
     finally:
-        gc.freeze()
-        gc.enable()
+        del sys.meta_path[0]
         check_release(release)
+    gc.freeze()
+    gc.enable()
     importlib.import_module("logging").disable()  # Nobody would read the warnings, which would pile up in memory.
     return Renewer(table, settings)
 
@@ -81,6 +90,18 @@ def serve(channel: socket.socket, release: str, memory: int, status: int) -> Non
 
     table = mmap.mmap(memory, 0)
     header = Header(table)
+
+    def overdue() -> list[int]:
+        """Returns the slots that need a call, or none while the parent is stopped. Exits if that has ended."""
+        if not is_running(memory):
+            os._exit(0)
+        now = time.clock_gettime(CLOCK_BOOTTIME)
+        slots = [slot for slot, at in enumerate(header.overdue_at[: header.slots_used]) if at <= now]
+        if not slots or is_stopped(status):
+            return []
+        check_privileges(status)
+        return slots
+
     settings: dict[int, bytes] = {}
     renewer, serial, soonest, pause = None, 0, 0.0, 0.0
     while is_running(memory):
@@ -92,6 +113,8 @@ def serve(channel: socket.socket, release: str, memory: int, status: int) -> Non
                 settings[int(client)] = file.read()
             if not settings[int(client)]:
                 del settings[int(client)]
+            pause = 0.0
+            continue  # The stopgap knows only the settings that have been read before the import.
 
         now = time.clock_gettime(CLOCK_BOOTTIME)
         if soonest <= now or header.last_serial != serial:  # Only a new entry can be overdue before `soonest`.
@@ -99,13 +122,10 @@ def serve(channel: socket.socket, release: str, memory: int, status: int) -> Non
             soonest = min(header.overdue_at[: header.slots_used], default=math.inf)
         if renewer is None and min([soonest, *header.prepare_at[: header.slots_used]]) <= now:
             check_privileges(status)
-            renewer = load_renewer(release, table, settings)
+            renewer = load_renewer(release, table, settings, overdue)
             header.ready_at = now = time.clock_gettime(CLOCK_BOOTTIME)
-        if renewer is not None and soonest <= now and not is_stopped(status):
-            check_privileges(status)
-            renewer.serve([slot for slot, at in enumerate(header.overdue_at[: header.slots_used]) if at <= now])
-        elif renewer is not None:
-            renewer.serve([])
+        if renewer is not None:
+            renewer.serve(overdue() if soonest <= now else [])
         pause = min(TICK_S, soonest - now) if soonest > now else TICK_S
 
 

@@ -46,7 +46,8 @@ class _Client:
     """Makes the calls for one of the program's clients."""
 
     def __init__(self, table: Table, settings: bytes) -> None:
-        endpoints, credentials, timeout, self._cluster = pickle.loads(settings)  # noqa: S301  # from the parent
+        _routes, own = pickle.loads(settings)  # noqa: S301  # from the parent
+        endpoints, credentials, timeout, self._cluster = pickle.loads(own)  # noqa: S301  # from the parent
         credentials.reload()
         self._table = table
         self.calls: dict[tuple[int, int], Operation] = {}  # by serial and token
@@ -62,8 +63,10 @@ class _Client:
                 last = self.calls.get(key)
                 if entry.request_sequence:
                     self.calls[key] = last or self._release(slot, entry)
-                elif (last is None or last.result is not None) and (left := self._left_if_due(slot, entry)) > 0:
-                    self.calls[key] = self._renew(slot, entry, left)
+                elif last is None or last.result is not None:
+                    left = self._table.left_if_due(slot, entry, system_readings()[0])
+                    if left > 0:
+                        self.calls[key] = self._renew(slot, entry, left)
 
     def _release(self, slot: int, entry: Entry) -> Operation:
         def ended(operation: Operation) -> None:
@@ -88,16 +91,6 @@ class _Client:
 
     def _note(self, slot: int, entry: Entry, text: str) -> None:
         self._table.write_note(slot, Note(entry.serial, system_readings()[0], text))
-
-    def _left_if_due(self, slot: int, entry: Entry) -> float:
-        """Returns the time that a lease has left, or 0 if it has just been renewed or was rejected."""
-        deadline = entry.deadline
-        if reply := self._table.reply(slot, entry.serial):
-            if not reply.left and reply.token == entry.token:
-                return 0
-            deadline = max(deadline, reply.boottime + reply.left)
-        left = deadline - system_readings()[0]
-        return left if left < entry.ttl * 2 / 3 else 0
 
     def _ended(self, slot: int, entry: Entry, operation: Operation) -> None:
         result = operation.result

@@ -12,8 +12,8 @@ from lockd.diagnosis.health import StatusResult
 from lockd_client import Member, Status
 from lockd_client._grpc import calls
 from lockd_client._grpc.calls import Cause
+from lockd_client._grpc.tls import Pem
 from lockd_client._rpc.channel_pool import failure_of
-from lockd_client._rpc.credentials import Pem
 from tests.cli.command import run
 from tests.cli.statuses import GIB, PLACES, WELL, status
 from tests.client.fake_node import FakeNode

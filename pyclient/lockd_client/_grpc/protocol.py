@@ -19,7 +19,7 @@ from h2.settings import SettingCodes, Settings
 from hyperframe.exceptions import HyperframeError
 from hyperframe.frame import ContinuationFrame, GoAwayFrame, HeadersFrame, SettingsFrame
 
-from lockd_client._grpc.calls import CODES, Cause, ConnectionFailed, GrpcCall, Status
+from lockd_client._grpc.calls import CODES, Cause, ConnectionFailed, GrpcCall, Metadata, Status
 from lockd_client._grpc.flow import DATA, END_STREAM, FRAME_HEADER, STREAM_WINDOW, WINDOW_UPDATE, Flow, Violation
 from lockd_client._grpc.quiet_hpack import hpack
 from lockd_client._runtime.process import monotonic
@@ -30,6 +30,7 @@ STREAM_ID_MAX = (1 << 31) - 1
 
 _FRAME_HEADER_BYTES, _PREFIX_BYTES = 9, 5
 _END_HEADERS = 0x4
+_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _SETTINGS = {
     SettingCodes.ENABLE_PUSH: 0,
     SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW,
@@ -52,6 +53,24 @@ _CODES_BY_RESET: dict[object, str] = {
 _TLS_RECORD_STARTS = (b"\x15\x03", b"\x16\x03")
 
 
+def opening(authority: str, path: str, metadata: Metadata, *, is_secure: bool) -> bytes:
+    """Returns the bytes that open a connection and start a call on stream 1, for a process that has no `Protocol`."""
+    block = hpack.Encoder().encode([*_request_headers(authority, path, is_secure=is_secure), *metadata], huffman=False)
+    return _PREFACE + SettingsFrame(0).serialize() + HeadersFrame(1, block, flags=["END_HEADERS"]).serialize()
+
+
+def _request_headers(authority: str, path: str, *, is_secure: bool) -> list[tuple[str, str]]:
+    return [
+        (":method", "POST"),
+        (":scheme", "https" if is_secure else "http"),
+        (":path", path),
+        (":authority", authority),
+        ("te", "trailers"),
+        ("content-type", "application/grpc"),
+        ("user-agent", "lockd-client-python"),
+    ]
+
+
 class Protocol:
     """The state of one connection and its calls. Every call whose state changes is added to `changed`."""
 
@@ -64,7 +83,7 @@ class Protocol:
         self.has_responded = False
         """Whether any call has got a response."""
         self._authority = authority
-        self._scheme = "https" if is_secure else "http"
+        self._is_secure = is_secure
         self._changed = changed
         self.writers: dict[GrpcCall, None] = {}  # These calls have requests left to write.
         self._incoming = bytearray()  # the start of the next frame
@@ -93,15 +112,7 @@ class Protocol:
 
     def start(self, call: GrpcCall, time: float) -> None:
         """Opens a stream for a call, and writes its requests."""
-        headers = [
-            (":method", "POST"),
-            (":scheme", self._scheme),
-            (":path", call.path),
-            (":authority", self._authority),
-            ("te", "trailers"),
-            ("content-type", "application/grpc"),
-            ("user-agent", "lockd-client-python"),
-        ]
+        headers = _request_headers(self._authority, call.path, is_secure=self._is_secure)
         if call.deadline < math.inf:
             headers.append(("grpc-timeout", _timeout_header(call.deadline - time)))
         call.stream_id = self._h2.get_next_available_stream_id()

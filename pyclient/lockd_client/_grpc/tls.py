@@ -8,9 +8,12 @@ unasked, not even when a forked child discards its copy of a session.
 """
 
 import ipaddress
+import socket
 import ssl
+from dataclasses import dataclass, field
 from typing import Any
 
+from lockd_client._config import files
 from lockd_client._grpc.calls import Cause, ConnectionFailed
 
 RECORD_BYTES = 16 * 1024
@@ -39,6 +42,35 @@ def new_context(cacert: str) -> ssl.SSLContext:
     context.set_alpn_protocols(["h2"])
     context.load_verify_locations(cadata=cacert)
     return context
+
+
+@dataclass(frozen=True, slots=True)
+class Pem:
+    """The contents of a client's TLS files, and a context that has loaded them. `key` is set if `cert` is."""
+
+    context: ssl.SSLContext = field(repr=False, compare=False)
+    cacert: bytes
+    cert: bytes | None = None
+    key: bytes | None = field(default=None, repr=False)
+
+    def wrap(self, connection: socket.socket, host: str) -> ssl.SSLSocket:
+        """Starts TLS on a blocking socket, for a caller that has no poller. Raises OSError or ConnectionFailed."""
+        wrapped = self.context.wrap_socket(connection, server_hostname=host.rstrip("."))
+        if not is_issued_for(wrapped.getpeercert() or {}, host):
+            wrapped.close()
+            raise ConnectionFailed(Cause.WRONG_NAME, f"{host} is not in the certificate")
+        return wrapped
+
+    def __reduce__(self) -> tuple[object, ...]:
+        """Pickles the contents for the renewal process, which may be unable to read the files."""
+        return _loaded, (self.cacert, self.cert, self.key)
+
+
+def _loaded(cacert: bytes, cert: bytes | None, key: bytes | None) -> Pem:
+    context = new_context(cacert.decode())
+    if cert and key:
+        files.load_chain(context, cert, key, password="")
+    return Pem(context, cacert, cert, key)
 
 
 class TlsSession:

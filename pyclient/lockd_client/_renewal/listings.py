@@ -2,16 +2,22 @@
 
 import math
 import pickle
+from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from typing import cast
 
 from lockd_client._engine import losses
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.leases import Lease, Renewal
 from lockd_client._engine.operation import Operation
+from lockd_client._grpc.protocol import opening
 from lockd_client._renewal import launcher as shared
 from lockd_client._renewal.header import SLOTS
+from lockd_client._renewal.stopgap import Route
 from lockd_client._renewal.table import Entry
+from lockd_client._rpc.channel_pool import CLUSTER_HEADER
+from lockd_client._rpc.methods import KEEP_ALIVE, RENEW
 from lockd_client._runtime import poller
 from lockd_client.clock import is_system_clock, now, now_and_boottime, system_readings
 from lockd_client.proto.lockd_pb2 import UnlockRequest
@@ -138,7 +144,7 @@ class Lister:
 
         settings = engine.links.picker.endpoints, credentials, engine.timeout, engine.clusters.chosen
         launcher = shared.launcher = shared.launcher or shared.Launcher()
-        number = launcher.add_client(pickle.dumps(settings))
+        number = launcher.add_client(pickle.dumps((list(self._routes()), pickle.dumps(settings))))
         if self._launcher is not None:
             launcher.remove_client(self._number)
         self._launcher, self._number = launcher, number
@@ -150,6 +156,15 @@ class Lister:
                 self._write_release(launcher, release)
         self._sent = sent
         return launcher
+
+    def _routes(self) -> Iterator[Route]:
+        """Yields a route to each endpoint. Only the cluster's ID keeps another cluster from taking such a call."""
+        credentials, cluster_id = self._engine.links.credentials, self._engine.clusters.id
+        metadata = [*(credentials.metadata or ()), (CLUSTER_HEADER, cluster_id)]
+        for endpoint in self._engine.links.picker.endpoints if cluster_id else ():
+            host, _, port = endpoint.rpartition(":")
+            start = partial(opening, endpoint, metadata=metadata, is_secure=credentials.pem is not None)
+            yield Route(host.strip("[]"), int(port), credentials.pem, start(RENEW.path), start(KEEP_ALIVE.path))
 
     def _write_lease(self, launcher: shared.Launcher, lease: Lease) -> None:
         listing = lease.listing

@@ -117,6 +117,16 @@ class Table:
         self._memory[_RING_AT + at : _RING_AT + self._ring_used] = tokens
         self._write(_REPLY, _reply_at(slot, reply.number), (*fields, at, len(tokens), crc32(tokens)))
 
+    def left_if_due(self, slot: int, entry: Entry, boottime: float) -> float:
+        """Returns the time that a lease has left, or 0 if it has just been renewed or was rejected."""
+        deadline = entry.deadline
+        if reply := self.reply(slot, entry.serial):
+            if not reply.left and reply.token == entry.token:
+                return 0
+            deadline = max(deadline, reply.boottime + reply.left)
+        left = deadline - boottime
+        return left if left < entry.ttl * 2 / 3 else 0
+
     def note(self, slot: int, serial: int) -> Note | None:
         record = self._read(_NOTE, _note_at(slot))
         if record[:1] != (serial,):

@@ -9,7 +9,8 @@ from google.protobuf.message import DecodeError, Message
 
 from lockd_client._grpc.calls import Cause, GrpcCall, Metadata, Status
 from lockd_client._grpc.channel import Channel
-from lockd_client._rpc.credentials import WEAKNESSES, Credentials, Pem
+from lockd_client._grpc.tls import Pem
+from lockd_client._rpc.credentials import WEAKNESSES, Credentials
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client._runtime import greenlets, poller, process
 from lockd_client._runtime.process import monotonic
@@ -21,6 +22,7 @@ GIVE_UP_AFTER_S = 2.0
 TOLERATED_TIMEOUTS_MAX = 3
 """A connection that has replaced an unresponsive one is kept through at most this many timeouts of its own."""
 
+CLUSTER_HEADER = "lockd-cluster-id"
 HTTP_PORT = "That is an HTTP port. Clients use the gRPC port (2080 by default)."
 
 _TLS_REMEDIES = {
@@ -143,7 +145,7 @@ class ChannelPool:
         """
         headers = [*((self.credentials.metadata or ()) if metadata is None else metadata)]
         if cluster_id:
-            headers.append(("lockd-cluster-id", cluster_id))
+            headers.append((CLUSTER_HEADER, cluster_id))
         deadline = math.inf if timeout is None else monotonic() + timeout
         call = GrpcCall(path, headers, deadline=deadline, is_unary=is_unary)
         if request is not None:

@@ -7,13 +7,14 @@ or a certificate whose key has not arrived yet, does no harm.
 import os
 import ssl
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
 
 from lockd_client._config import files
 from lockd_client._config.endpoints import is_loopback
 from lockd_client._config.settings import Settings, checked_token
 from lockd_client._grpc import tls
+from lockd_client._grpc.tls import Pem
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client.errors import InvalidArgument
 
@@ -32,27 +33,6 @@ WEAKNESSES = {
     ),
 }
 """What to say about a certificate that OpenSSL finds too weak, by OpenSSL's name for the reason."""
-
-
-@dataclass(frozen=True, slots=True)
-class Pem:
-    """The contents of a client's TLS files, and a context that has loaded them. `key` is set if `cert` is."""
-
-    context: ssl.SSLContext = field(repr=False, compare=False)
-    cacert: bytes
-    cert: bytes | None = None
-    key: bytes | None = field(default=None, repr=False)
-
-    def __reduce__(self) -> tuple[object, ...]:
-        """Pickles the contents for the renewal process, which may be unable to read the files."""
-        return _loaded, (self.cacert, self.cert, self.key)
-
-
-def _loaded(cacert: bytes, cert: bytes | None, key: bytes | None) -> Pem:
-    context = tls.new_context(cacert.decode())
-    if cert and key:
-        files.load_chain(context, cert, key, password="")
-    return Pem(context, cacert, cert, key)
 
 
 class _Reloadable[T]:

@@ -38,12 +38,12 @@ def environment(node):
     return {"LOCKD_ENDPOINTS": node.endpoint}
 
 
-def test_process_imports_none_of_the_modules_that_only_a_program_needs():
+def test_stopgap_imports_none_of_the_clients_costly_modules():
     """On a crowded core, each further module costs some workers their locks."""
-    script = "import sys, lockd_client._renewer; print(*sys.modules)"
+    script = "import sys, lockd_client._renewal.stopgap; print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
-    needless = {"asyncio", *(f"lockd_client.{name}" for name in ("client", "cluster", "explanations", "runs"))}
-    assert "lockd_client._transport" in imported
+    needless = {"hyperframe", "logging", "ssl", "lockd_client.values"}
+    assert "lockd_client._renewal.table" in imported
     assert not needless.intersection(imported)
 
 

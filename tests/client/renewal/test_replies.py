@@ -166,7 +166,8 @@ def test_rotated_token_reaches_the_process_even_if_its_file_has_gone(node, clien
         file.unlink()
         lock.progress()
         shared = lease.listing.launcher
-        _, credentials, *_ = pickle.loads(shared._settings[shared.table.entry(lease.listing.slot).client])
+        _, settings = pickle.loads(shared._settings[shared.table.entry(lease.listing.slot).client])
+        _, credentials, *_ = pickle.loads(settings)
         assert credentials.metadata == (("authorization", "Bearer " + "b" * 41),)
 
 
