@@ -43,6 +43,7 @@ function cancel(run, done) {
     const [stop, kind] = stopOutcome(answer.run ?? run, answer, answer.outcome === "RELEASED");
     if (answer.cancelled) tell([subject(), " was cancelled. ", stop], kind);
     else if (answer.run?.succeeded) tell([subject(), " has succeeded, so it was not cancelled."], "failed");
+    else if (answer.run) tell([subject(), " has been allowed to run again since it was cancelled."], "failed");
     else tell([subject(), " has no record any more, so it can run again."], "failed");
   }
   async function act({ stopMs, ...given }, { request }) {
