@@ -73,11 +73,11 @@ def load_renewer(
         from lockd_client._renewal.stopgap import Stopgap
     finally:
         check_release(release)
-    sys.meta_path.insert(0, Stopgap(table, settings, overdue))
+    sys.meta_path.insert(0, stopgap := Stopgap(table, settings, overdue))
     try:
         from lockd_client._renewer import Renewer
     finally:
-        del sys.meta_path[0]
+        sys.meta_path.remove(stopgap)
         check_release(release)
     gc.freeze()
     gc.enable()

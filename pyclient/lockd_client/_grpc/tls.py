@@ -55,6 +55,7 @@ class Pem:
 
     def wrap(self, connection: socket.socket, host: str) -> ssl.SSLSocket:
         """Starts TLS on a blocking socket, for a caller that has no poller. Raises OSError or ConnectionFailed."""
+        host = host.partition("%")[0]
         wrapped = self.context.wrap_socket(connection, server_hostname=host.rstrip("."))
         if not is_issued_for(wrapped.getpeercert() or {}, host):
             wrapped.close()

@@ -143,8 +143,10 @@ class Lister:
             return self._launcher
 
         settings = engine.links.picker.endpoints, credentials, engine.timeout, engine.clusters.chosen
+        # The renewal process loads the two parts at different times.
+        parts = pickle.dumps(list(self._routes())), pickle.dumps(settings)
         launcher = shared.launcher = shared.launcher or shared.Launcher()
-        number = launcher.add_client(pickle.dumps((list(self._routes()), pickle.dumps(settings))))
+        number = launcher.add_client(pickle.dumps(parts))
         if self._launcher is not None:
             launcher.remove_client(self._number)
         self._launcher, self._number = launcher, number

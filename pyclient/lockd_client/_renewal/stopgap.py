@@ -52,10 +52,11 @@ class Stopgap:
     def __init__(self, memory: mmap.mmap, settings: Mapping[int, bytes], overdue: Callable[[], list[int]]) -> None:
         self._table, self._overdue = Table(memory), overdue
         self._routes: dict[int, Sequence[Route]] = {
-            client: pickle.loads(each)[0]  # noqa: S301  # from the parent
+            client: pickle.loads(pickle.loads(each)[0])  # noqa: S301  # from the parent
             for client, each in settings.items()
         }
         self._failures: Counter[int] = Counter()  # by slot
+        self._moves: Counter[int] = Counter()  # by client
         self._next_turn = system_readings()[0] + PAUSE_S
 
     def find_spec(self, *_: object) -> None:
@@ -64,7 +65,9 @@ class Stopgap:
             return
         for slot in sorted(self._overdue(), key=self._failures.__getitem__):
             if self._is_due(slot, entry := self._table.entry(slot)):
-                self._failures[slot] += not self._renew(slot, entry)
+                if not self._renew(slot, entry):
+                    self._failures[slot] += 1
+                    self._moves[entry.client] += 1
                 break
         self._next_turn = system_readings()[0] + PAUSE_S
 
@@ -74,17 +77,17 @@ class Stopgap:
         return is_lease and time < entry.progress_ends and self._table.left_if_due(slot, entry, time) > 0
 
     def _renew(self, slot: int, entry: Entry) -> bool:
-        """Renews a lease, and returns whether that has worked. Each failure moves it on to the next node."""
+        """Renews a lease, and returns whether that has worked. Each failure moves its client on to the next node."""
         routes = self._routes[entry.client]
-        route, readings = routes[self._failures[slot] % len(routes)], system_readings()
+        route, readings = routes[self._moves[entry.client] % len(routes)], system_readings()
         timeout = min(SILENCE_S, entry.ttl / 10)
         with (
-            suppress(OSError, ConnectionFailed, DecodeError),
+            suppress(OSError, UnicodeError, ConnectionFailed, DecodeError),
             socket.create_connection((route.host, route.port), timeout) as raw,
             route.pem.wrap(raw, route.host) if route.pem else raw as connection,
         ):
-            if slot not in self._overdue() or self._table.entry(slot) != entry:  # The program may have left the hold.
-                return False
+            if slot not in self._overdue() or self._table.entry(slot) != entry or not self._is_due(slot, entry):
+                return False  # The program has left the hold meanwhile, or has stopped working.
             if (left := deadline_of(0.0, _remaining_ms(connection, route, entry) / 1000)) > 0:
                 last = self._table.reply(slot, entry.serial)
                 number = last.number + 1 if last else 0

@@ -1,23 +1,29 @@
 """Checks that the renewal process keeps locks while it is importing the client, and only those that it should."""
 
 import math
+import os
+import re
 import shutil
 import signal
 import socket
+import threading
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
 import lockd_client
-from lockd_client import LockdClient, now
+from lockd_client import LockdClient, _renewal_process, now
 from lockd_client._renewal import launcher, stopgap
-from lockd_client.clock import system_readings
+from lockd_client.clock import deadline_of, system_readings
 from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import Fail, FakeNode
+from tests.client.grpc_layer import frames
 from tests.client.renewal.holders import holder
 from tests.support.cluster import running
-from tests.support.eventually import eventually, sleep_in_real_time
+from tests.support.eventually import TIMEOUT_S, eventually, sleep_in_real_time
 
 pytestmark = pytest.mark.linux
 
@@ -89,6 +95,7 @@ def test_stopgap_moves_on_from_a_node_that_fails_and_from_a_hold_that_has_ended(
         assert first is None
         assert second > TTL / 2
         assert not node.before
+        assert len(other.calls(lockd_pb2.RenewRequest)) == 2
 
 
 def test_stopgap_leaves_a_session_that_has_lost_a_hold_to_the_client(node, client):
@@ -124,6 +131,136 @@ def test_stopgap_renews_no_hold_that_the_program_left_while_it_was_connecting(no
     stopgap.Stopgap(shared.table._memory, shared._settings, overdue).find_spec("any")
     assert lock.token == 0
     assert node.calls(lockd_pb2.RenewRequest) == []
+
+
+def test_stopgap_renews_nothing_once_the_program_was_stopped_while_it_was_connecting(node, client):
+    listing = held(client)[1].listing
+    shared, slot = listing.launcher, listing.slot
+    shared.table.write_entry(slot, shared.table.entry(slot)._replace(deadline=system_readings()[0] + TTL / 3))
+    stopgap.Stopgap(shared.table._memory, shared._settings, Mock(side_effect=[[slot], []])).find_spec("any")
+    assert node.calls(lockd_pb2.RenewRequest) == []
+
+
+def test_stopgap_renews_nothing_for_a_holder_that_hangs_while_it_is_connecting(node, client, monkeypatch):
+    _, lease = held(client)
+    ends, connect = system_readings()[0] + 60, socket.create_connection
+
+    def connect_late(*arguments):
+        monkeypatch.setattr(stopgap, "system_readings", lambda: (ends, ends))
+        return connect(*arguments)
+
+    monkeypatch.setattr(socket, "create_connection", connect_late)
+    assert take_turns(lease, progress_ends=ends) == [None]
+    assert node.calls(lockd_pb2.RenewRequest) == []
+
+
+def test_stopgap_moves_past_a_mistyped_endpoint_once_for_all_leases(node, no_process):
+    with LockdClient(endpoints=["node1..invalid:2080", node.endpoint]) as client:
+        leases = held(client)[1], held(client, "b")[1]
+        assert all(left > TTL / 2 for left in take_turns(*leases, turns=3))
+
+
+def test_stopgap_counts_a_lease_from_before_its_request_and_allows_for_drift(node, client):
+    _, lease = held(client)
+    arrivals = []
+    node.before.append(lambda _: arrivals.append(system_readings()[0]))
+    take_turns(lease)
+    reply = lease.listing.launcher.table.reply(lease.listing.slot, lease.listing.serial)
+    assert reply.boottime <= arrivals[0]
+    assert reply.left == deadline_of(0, TTL)
+
+
+def test_stopgap_counts_no_time_that_comes_with_a_rejection(node, client):
+    node._renew = lambda _: lockd_pb2.RenewResponse(outcome=lockd_pb2.NOT_HELD, lease_remaining_ms=1000 * TTL)
+    assert take_turns(held(client)[1]) == [None]
+
+
+def test_stopgap_gives_up_on_a_silent_node(node, client, monkeypatch):
+    _, lease = held(client)
+    has_given_up = threading.Event()
+    monkeypatch.setattr(stopgap, "SILENCE_S", 0.01)
+    node.before.append(lambda _: has_given_up.wait(TIMEOUT_S))
+    assert take_turns(lease) == [None]
+    has_given_up.set()
+
+
+def test_stopgap_lets_the_import_go_first(client, monkeypatch):
+    monkeypatch.setattr(stopgap, "PAUSE_S", TTL)
+    assert take_turns(held(client)[1]) == [None]
+
+
+def test_stopgap_renews_nothing_in_a_cluster_without_an_id(no_process):
+    with FakeNode(cluster_id="") as node, LockdClient(port=node.port) as client:
+        assert take_turns(held(client)[1]) == [None]
+
+
+@pytest.mark.parametrize(
+    ("data", "response"),
+    [
+        (frames.message(1, b"whole"), b"whole"),
+        (frames.message(1, b"whole")[:-1], b""),
+        (frames.data(1, frames.prefixed(b"whole")[:-1]) + frames.data(1, b"e"), b""),
+        (frames.data(1, b"\1" + frames.prefixed(b"zipped")[1:]), b""),
+    ],
+    ids=["whole", "cut off", "in two frames", "compressed"],
+)
+def test_stopgap_takes_no_part_of_a_response_which_could_lack_the_taken_holds(data, response):
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        theirs.sendall(frames.settings() + frames.headers(1) + data)
+        theirs.shutdown(socket.SHUT_WR)
+        assert stopgap._call(ours, b"", b"") == response
+
+
+@pytest.fixture
+def status(tmp_path):
+    """Returns a file that stands for the program's status in /proc."""
+    (tmp_path / "status").write_text(Path("/proc/self/status").read_text())
+    return tmp_path / "status"
+
+
+@pytest.fixture
+def at_import(status, monkeypatch):
+    """Runs the process's loop for two clients and an overdue slot. Yields the settings and `overdue` of its import."""
+    load = Mock(side_effect=SystemExit)
+    monkeypatch.setattr(_renewal_process, "is_running", lambda _: True)
+    monkeypatch.setattr(_renewal_process, "load_renewer", load)
+    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    with ours, theirs, closing(launcher.Launcher()) as shared, status.open() as file:
+        shared.table.header.slots_used = 1
+        for number in b"1", b"2":
+            with status.open() as settings:
+                socket.send_fds(ours, [number], [settings.fileno()])
+        with pytest.raises(SystemExit):
+            _renewal_process.serve(theirs, "", shared._memory.fileno(), file.fileno())
+        yield load.call_args.args[2:]
+
+
+def test_stopgap_gets_the_settings_of_all_clients(at_import):
+    settings, _ = at_import
+    assert list(settings) == [1, 2]
+
+
+def test_nothing_is_overdue_while_the_program_is_stopped(at_import, status):
+    _, overdue = at_import
+    assert overdue() == [0]
+    status.write_text(re.sub(r"State:.*", "State:\tT (stopped)", status.read_text()))
+    assert overdue() == []
+
+
+def test_import_ends_if_the_program_gives_up_its_privileges(at_import, status):
+    _, overdue = at_import
+    status.write_text(re.sub(r"Uid:.*", "Uid:" + f"\t{os.getuid() + 1}" * 4, status.read_text()))
+    with pytest.raises(SystemExit, match="given up privileges"):
+        overdue()
+
+
+def test_import_ends_with_the_program(at_import, monkeypatch):
+    _, overdue = at_import
+    monkeypatch.setattr(_renewal_process, "is_running", lambda _: False)
+    monkeypatch.setattr(os, "_exit", Mock(side_effect=SystemExit))
+    with pytest.raises(SystemExit):
+        overdue()
 
 
 @pytest.mark.slow
