@@ -194,3 +194,23 @@ def test_upgrade_of_an_atomic_lock_without_a_limit_ends_too(server, other):
         eventually(has_ended)
         with pytest.raises(LockTimeout, match="exclusive: others hold it. .* ends after 30 seconds"):
             result.result()
+
+
+def test_upgrade_of_a_kept_lock_without_a_limit_ends_too(server, other):
+    def upgrade() -> None:
+        try:
+            with transaction.atomic():
+                use(get_client().lock(NAME, shared=True))
+                use(get_client().lock(NAME))
+        finally:
+            connections.close_all()
+
+    def has_ended() -> bool:
+        server.advance(5)
+        return result.done()
+
+    with ThreadPoolExecutor(1) as pool, other.lock(NAME, shared=True):
+        result = pool.submit(upgrade)
+        eventually(has_ended)
+        with pytest.raises(LockTimeout, match="ends after 30 seconds"):
+            result.result()

@@ -249,6 +249,20 @@ def test_data_for_a_closed_stream_is_dropped_and_its_share_of_the_connection_win
     assert protocol.data_to_send(with_requests=True) == update(0, 80_000)
 
 
+def test_update_for_a_closed_stream_does_not_widen_the_connection_window():
+    protocol, watch = watching()
+    protocol.end(watch, Status("CANCELLED"))
+    before = protocol._flow._may_send
+    protocol.receive(update(1, 1000))
+    assert protocol._flow._may_send == before
+
+
+def test_reserved_bits_of_a_stream_id_and_an_update_are_ignored():
+    protocol, watch = watching()
+    protocol.receive(update(0, 2**31 + 1) + frames.raw(DATA, 0, 2**31 + 1, frames.prefixed(b"event")))
+    assert list(watch.responses) == [b"event"]
+
+
 @pytest.mark.long("moves 5 GiB")
 def test_one_stream_carries_more_than_4_gib():
     protocol, watch = watching()

@@ -5,10 +5,12 @@ import shutil
 import subprocess
 import sys
 import textwrap
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from lockd_client._renewal import orphans
 from tests.client.programs import PATH
 from tests.packaging.clients.nodes import http_endpoint, running
 from tests.packaging.clients.programs import CLIENTS, OLDEST_PYTHON
@@ -143,6 +145,22 @@ def test_process_that_the_handler_of_sigchld_ignores_is_collected_when_the_next_
     print(len(children()))
     """
     assert run(main) == "1"
+
+
+@pytest.mark.parametrize(
+    ("name", "has_mark", "is_collected"),
+    [("lockd-renewal", False, True), ("python", True, True), ("python", False, False)],
+    ids=["named", "marked", "another child"],
+)
+def test_only_a_child_with_the_name_or_the_mark_of_a_renewal_process_is_collected(name, has_mark, is_collected):
+    command = [sys.executable, "-S", "-c", f"open('/proc/self/comm', 'wb', 0).write(b'{name}')"]
+    pid = os.posix_spawn(sys.executable, command, {}, setsigmask=orphans.blocked_signals() if has_mark else ())
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
+    orphans.collect(pid)
+    is_left = False
+    with suppress(ChildProcessError):
+        is_left = bool(os.waitpid(pid, 0))
+    assert is_left != is_collected
 
 
 @pytest.mark.external

@@ -64,6 +64,17 @@ def upgrade(installed: Path) -> None:
     header.write_text(header.read_text().replace(f'"{RELEASE}"', '"99.0"'))
 
 
+def upgrade_to_another_stopgap(installed: Path) -> None:
+    upgrade(installed)
+    (installed / "_renewal" / "stopgap.py").write_text("1 / 0")
+
+
+def upgrade_during_the_import(installed: Path) -> None:
+    header = str(installed / "_renewal" / "header.py")
+    script = f"import pathlib\npathlib.Path({header!r}).write_text('RELEASE = \"99.0\"')\n1 / 0"
+    (installed / "_renewer.py").write_text(script)
+
+
 def test_process_serves_a_program_whose_environment_was_deleted(node, environment, installed):
     is_ready = "print(lease.listing.launcher.table.header.ready_at < float('inf'))"
     then = f"while input():\n    {is_ready}"
@@ -80,8 +91,10 @@ def test_process_serves_a_program_whose_environment_was_deleted(node, environmen
     [
         (shutil.rmtree, "No module named 'lockd_client."),
         (upgrade, f"lockd-client 99.0 has been installed over the program's {RELEASE}"),
+        (upgrade_to_another_stopgap, "lockd-client 99.0 has been installed"),
+        (upgrade_during_the_import, "lockd-client 99.0 has been installed"),
     ],
-    ids=["deleted", "upgraded"],
+    ids=["deleted", "upgraded", "another stopgap", "upgraded midway"],
 )
 def test_loss_says_that_the_process_could_not_import_its_release(node, environment, installed, deploy, cause):
     with holder(busy(), environment) as program:

@@ -174,6 +174,23 @@ def test_quota_form_explains_bad_numbers_and_removes_a_cleared_limit(
     expect_notice(page, "The quota was removed.")
 
 
+def test_quota_that_is_saved_again_keeps_a_later_change(page: Page, node: Nodes, client: LockdClient) -> None:
+    node.post("quotas", prefix="later/", holds=5)
+    page.goto("/ui/quotas")
+    row(page, "later/").get_by_role("button", name="Change…").click()
+    fill(page, {"Held locks": "6"})
+    lose_response(page, "**/v1/quotas")
+    press(page, "Save")
+    expect_error(page, "It is not known whether")
+    node.post("quotas", prefix="later/", holds=7)
+    press(page, "Save")
+    expect_notice(page, "The quota was saved.")
+    assert [each.holds.most for each in client.list_quotas() if each.prefix == "later/" and each.holds] == [7]
+    row(page, "later/").get_by_role("button", name="Remove…").click()
+    press(page, "Remove")
+    expect_notice(page, "The quota was removed.")
+
+
 def test_release_is_offered_only_where_it_is_a_normal_release(page: Page, client: LockdClient) -> None:
     with client.lock("working"):
         page.goto("/ui/lock?name=working")

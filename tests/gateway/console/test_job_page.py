@@ -2,7 +2,7 @@
 
 import base64
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -109,3 +109,45 @@ def test_cancelling_a_run_that_has_just_succeeded_changes_nothing(page: Page, no
     fill(page, {"Reason": "it hangs", "Your name": "ann"})
     press(page, "Stop the run")
     expect(page.locator("#notices")).to_contain_text("Run v1 has succeeded, so it was not cancelled.")
+
+
+def submit_twice(page: Page, path: str, verb: str, meanwhile: Callable[[], object]) -> None:
+    """Submits the open dialog, loses the response, lets someone else act, and submits it again."""
+    lose_response(page, f"**/v1/{path}")
+    press(page, verb)
+    expect(page.get_by_role("dialog")).to_contain_text("It is not known whether")
+    meanwhile()
+    press(page, verb)
+    expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def test_cancellation_that_is_submitted_again_spares_a_later_attempt(page: Page, node: Nodes, client: Any):
+    def run_again() -> None:
+        client.forget_run(JOB, "v1")
+        start(node, "v1")
+
+    node.post("unlock", token=start(node, "v1")["token"])
+    page.goto(f"/ui/lock?name={JOB}")
+    page.locator("#failure").get_by_role("button", name="Cancel the run…").click()
+    fill(page, {"Reason": "bad input", "Your name": "ann"})
+    submit_twice(page, "runs/cancel", "Stop its retries", run_again)
+    assert client.run_record(JOB, "v1").cancelled is None
+
+
+def test_pause_that_is_submitted_again_keeps_a_later_resumption(page: Page, node: Nodes, client: Any):
+    node.post("unlock", token=start(node, "1", periodMs=DAY_MS)["token"], succeeded=True)
+    page.goto(f"/ui/lock?name={JOB}")
+    press(page, "Pause…")
+    fill(page, {"Pause for": "2", "Reason": "disk swap", "Your name": "ann"})
+    submit_twice(page, "periodic-jobs/pause", "Pause", lambda: client.resume_job(JOB))
+    assert not client.periodic_jobs(JOB)[0].paused
+
+
+def test_resumption_that_is_submitted_again_keeps_a_later_pause(page: Page, node: Nodes, client: Any):
+    node.post("unlock", token=start(node, "1", periodMs=DAY_MS)["token"], succeeded=True)
+    client.pause_job(JOB, 3600, reason="disk swap")
+    page.goto(f"/ui/lock?name={JOB}")
+    press(page, "Resume…")
+    fill(page, {"Your name": "ann"})
+    submit_twice(page, "periodic-jobs/resume", "Resume", lambda: client.pause_job(JOB, 3600, reason="another disk"))
+    assert client.periodic_jobs(JOB)[0].paused

@@ -84,6 +84,19 @@ def test_only_an_admin_is_offered_to_cancel_a_run_or_pause_its_job(page: Page, c
             expect(page.get_by_role("dialog")).to_be_visible()
 
 
+def test_only_an_admin_is_offered_to_resume_a_job(page: Page, cluster: Nodes, client: LockdClient) -> None:
+    with cluster.client(token="ci") as ci, ci.run_lock("ci/paused", every=86_400):
+        pass
+    client.pause_job("ci/paused", 3600, reason="disk swap")
+    for identity, buttons in (("ci", []), ("admin", ["Resume…", "Change the pause…"])):
+        visit(page, "/ui/lock?name=ci/paused", cluster.secured.secret(identity))
+        expect(page.locator("#job")).to_contain_text("This job is paused")
+        assert page.locator("#job button").all_text_contents() == buttons
+        press(page, "Sign out")
+        expect(page.get_by_role("dialog")).to_be_visible()
+    client.resume_job("ci/paused")
+
+
 def test_token_whose_response_was_lost_is_created_once_and_shown(
     page: Page, cluster: Nodes, client: LockdClient
 ) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from lockd.workflows.databases import Address, copy, replace
+from lockd.workflows.databases.sqlite import integrity
 from lockd.workflows.steps import Failed
 
 ROWS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 150) INSERT INTO hit (id, s) SELECT"
@@ -88,6 +89,7 @@ def test_index_whose_numbers_differ_in_their_last_bits_is_copied(tmp_path, steps
         ("round(s, 2), name", "UPDATE hit SET name = 'a' WHERE id = 140"),
         ("round(s, 2), lower(name)", "UPDATE hit SET name = 'a' WHERE id = 140"),
         ("round(s, 2), s", "UPDATE hit SET s = s + 1e-15 WHERE id = 140"),
+        ("name", "DELETE FROM hit WHERE id = 140"),
         ("CAST(s AS INT) + 1", "UPDATE hit SET s = s + 1 WHERE id = 140"),
         ("'gene' || CAST(s AS INT)", "UPDATE hit SET s = s + 1 WHERE id = 140"),
     ],
@@ -127,3 +129,30 @@ def test_index_with_a_damaged_page_is_refused(tmp_path, key):
     source.write_bytes(source.read_bytes()[:-4096] + b"\xff" * 4096)
     with pytest.raises(Failed, match=f"^sqlite:///{source} fails SQLite's integrity check"):
         hand_over(source)
+
+
+def test_rounded_index_hides_no_damage_behind_its_many_findings(tmp_path):
+    source = make(tmp_path, f"{HITS}; CREATE INDEX rounded ON hit (round(s, 2)); CREATE INDEX i ON hit (name)")
+    behind_the_index(source, "UPDATE hit SET name = 'a' WHERE id = 140")
+    with pytest.raises(Failed, match="row 140 missing from index i"):
+        hand_over(source)
+
+
+def test_unique_index_whose_rows_are_not_unique_is_refused(tmp_path):
+    source = make(tmp_path, f"{HITS}; CREATE UNIQUE INDEX i ON hit (round(s, 2))", round)
+    behind_the_index(source, "UPDATE hit SET s = 1.394 WHERE id = 140")
+    with pytest.raises(Failed, match="index i"):
+        hand_over(source)
+
+
+def test_row_that_its_owner_has_exempted_from_a_constraint_is_copied(tmp_path):
+    script = "PRAGMA ignore_check_constraints = ON; CREATE TABLE t (a CHECK (a > 0)); INSERT INTO t VALUES (0)"
+    assert hand_over(make(tmp_path, script)).exists()
+
+
+def test_interrupted_check_gives_no_verdict(tmp_path):
+    with closing(sqlite3.connect(make(tmp_path, f"{HITS}; CREATE INDEX i ON hit (s)"))) as connection:
+        once = iter([1])
+        connection.set_progress_handler(lambda: next(once, 0), 500)
+        with pytest.raises(sqlite3.OperationalError, match="interrupted"):
+            integrity.damage(connection)

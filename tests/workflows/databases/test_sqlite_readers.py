@@ -148,3 +148,16 @@ def test_attempts_that_wait_become_rare_but_never_end(readers, seconds):
     period = round(seconds / turns.PAUSE_S)
     late = islice(turns.timeouts(lambda: None, lambda: frozenset(readers)), 3 * period, 5 * period)
     assert list(late).count(ATTEMPT_S) == 2
+
+
+def test_attempts_end_when_the_job_is_stopped():
+    with pytest.raises(Stopped):
+        list(islice(turns.timeouts(stop), 2))
+
+
+@pytest.mark.linux
+def test_writer_is_not_taken_for_a_slow_reader(tmp_path):
+    target = make(tmp_path / "t.db", "former")
+    with closing(sqlite3.connect(target.path, isolation_level=None)) as writer:
+        writer.execute("BEGIN EXCLUSIVE")
+        assert turns.readers_of(target.path) == frozenset()
