@@ -32,6 +32,18 @@ def test_client_and_its_poller_work_while_gevent_or_eventlet_is_being_imported(m
         assert run(script, node) == "True\n"
 
 
+@pytest.mark.slow
+def test_blocking_client_does_not_import_asyncio():
+    script = """
+        import sys
+        from lockd_client import LockdClient
+        with LockdClient().lock("a"):
+            print("asyncio" in sys.modules)
+    """
+    with FakeNode() as node:
+        assert run(script, node) == "False\n"
+
+
 def test_task_gets_no_shield_while_anyio_is_being_imported(monkeypatch):
     monkeypatch.setitem(sys.modules, "anyio", ModuleType("anyio"))
     with shielded_from_anyio() as scope:

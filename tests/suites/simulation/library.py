@@ -52,7 +52,7 @@ def simulated_library(world: World, network: Network) -> Iterator[None]:
         patch.object(channel_pool, "Channel", partial(Channel, world, network)),
         patch.multiple(poller, prepare=_do_nothing, wait_until_stopped=_do_nothing),
         patch.object(polling, "attend", _do_nothing),  # A simulated job runs on its process's loop in any case.
-        patch.multiple(agents, process_label=lambda: world.current.name, _numbers=itertools.count(1)),
+        patch.multiple(agents, process_label=lambda: world.current.name, numbers=itertools.count(1)),
         patch.object(calls, "_owner_of", lambda _pid: world.current.name),
         patch.object(transport.AioTransport, "_shutdown_hook", _no_shutdown_hook),  # A simulated loop never ends.
         patch.object(transport.AioTransport, "expect_releases", _do_nothing),
