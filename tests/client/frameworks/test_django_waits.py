@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from typing import Any
 
 import django.test
@@ -114,6 +114,30 @@ def test_wait_in_a_transaction_ends_after_30_seconds_and_names_its_argument(serv
         advice = f"waiting for a row .* pass {argument}=SECONDS.$"
         with pytest.raises((LockTimeout, LockError, CommandError), match=advice):
             result.result(TIMEOUT_S)
+
+
+@pytest.mark.parametrize(
+    "create",
+    [lambda: get_client().semaphore(NAME, slots=1), lambda: distributed_lock.get_lock(NAME)],
+    ids=["semaphore", "distributed_lock"],
+)
+def test_wait_in_a_transaction_also_ends_behind_another_thread_with_the_same_object(server, other, monkeypatch, create):
+    def use_in_transaction():
+        with closing(connections["default"]), transaction.atomic():
+            use(shared)
+
+    monkeypatch.setattr("lockd_client._django.waits.DEFAULT_WAIT_S", 0.01)
+    monkeypatch.setattr("lockd_client._holds.semaphore_base.LANES", 1)
+    shared, holder = create(), other.try_lock(NAME, ttl=0)
+    with ThreadPoolExecutor(1) as pool, waiting(server, lambda: use(shared), nullcontext) as first:
+        second = pool.submit(use_in_transaction)
+        try:
+            eventually(lambda: server.advance(0.01) or second.done())
+        finally:
+            other.unlock(holder.token)
+        first.result(TIMEOUT_S)
+        with pytest.raises(LockTimeout, match="waiting for a row"):
+            second.result()
 
 
 def test_direct_call_of_a_task_in_a_transaction_is_not_told_to_pass_an_argument_that_it_lacks(server, other):
