@@ -61,12 +61,12 @@ class Operator:
         """The folder with the code of the release that the nodes run, until they are upgraded."""
         self.has_changed_members = False
         """Until the members first change, a node with an empty disk rejoins by itself, and no command replaces it."""
-        self.can_hold_version = False
-        """Whether the trial holds the machine version at its start, and again after each restore."""
         self.holds_version = False
         """Whether the nodes that start from now on hold the machine version at PREVIOUS_VERSION."""
         self.backups: dict[Path, dict[str, int]] = {}
         """Every backup so far, with the fencing tokens of the kept locks in it."""
+        self.held_backups: set[Path] = set()
+        """The backups from while the machine version was held. Restoring one holds it again."""
         self.between_steps: Callable[[], None] = lambda: None
         """A task calls this between two of its steps. A walk then interrupts it."""
 

@@ -109,7 +109,7 @@ def carry_out(plan: Plan, seed: int, folder: Path) -> Trial:
     network = Network(MEMBERS_MAX if "add" in faults else plan.nodes, len(RELIABLE) + has_unlucky_host)
     operator = Operator(folder / "cluster", network, Random(seed), tls=plan.tls, ttl=plan.ttl)
     addresses = {id: host.address for id, host in network.nodes.items()}
-    operator.can_hold_version = operator.holds_version = FINISH_UPGRADE in faults
+    operator.holds_version = FINISH_UPGRADE in faults
     walk = None
     if plan.is_walk:
         walk = Walk(operator, faults, unpack_code(PREVIOUS, folder / PREVIOUS), Random(f"walk/{seed}"))

@@ -87,6 +87,8 @@ def back_up(operator: Operator) -> str:
     operator.lockd("backup", str(file))
     run_ok("restore", "--check", str(file))
     operator.backups[file] = held_through(operator.cluster, operator.pick_node(), KEPT)
+    if operator.holds_version:
+        operator.held_backups.add(file)
     return f"{file.name}, {file.stat().st_size // 1024} KiB"
 
 
@@ -99,7 +101,8 @@ def restore(operator: Operator) -> str:
         for id in cluster.nodes:
             cluster.empty_data_directory(id)
         operator.configure(*rng.sample([*operator.nodes], rng.randint(MEMBERS_MIN, len(operator.nodes))))
-        operator.has_changed_members, operator.holds_version = False, operator.can_hold_version
+        operator.has_changed_members = False
+        operator.holds_version = file in operator.held_backups
         first = operator.nodes[rng.choice([*cluster.nodes])]
         operator.lockd("restore", str(file), "--id", str(first.id), "--data-dir", str(first.data), "--grace", "0")
         cluster.start()
