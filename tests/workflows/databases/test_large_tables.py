@@ -158,7 +158,9 @@ def test_table_without_a_usable_key_is_copied_whole(mariadb, new_name, target, s
     assert len(matching(sent, "INSERT INTO `gene`")) == 1
 
 
-@pytest.mark.parametrize("key", sorted({*KEYS, "nulls"} - {"partitions"}))
+@pytest.mark.parametrize(
+    "key", sorted({*KEYS, "nulls"} - {"descending", "partitions"})
+)  # MySQL 8's MyISAM lacks these.
 def test_checksum_of_a_large_myisam_table_is_shared_among_the_threads(server, new_name, sent, key):
     definition, values = KEYS.get(key, ("(f FLOAT, n INT)", "n, NULLIF(n MOD 9, 0)"))
     source = with_genes(server.with_name(new_name()), f"{definition} ENGINE=MyISAM", values)
