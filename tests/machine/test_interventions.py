@@ -194,6 +194,19 @@ def test_second_pause_keeps_what_the_first_one_has_excused():
     assert overdue_at(m) == before
 
 
+def test_forgetting_a_skipped_run_lets_no_waiter_of_a_backlog_start_during_the_pause(monkeypatch):
+    m = with_success()
+    token = m.hold("a")
+    waiters = [m.wait("a", **daily("mon")) for _ in range(8)]
+    monkeypatch.setattr("lockd.machine.transaction.STEPS_PER_ENTRY", 1)
+    m.run(pause(HOUR_MS))
+    m.run(forget("mon"))
+    assert any(map(m.waits, waiters))
+    monkeypatch.undo()
+    m.run(unlock(token))
+    assert all(refusal(m.last_answer(waiter)).paused for waiter in waiters)
+
+
 def test_paused_job_neither_expires_nor_can_be_forgotten():
     m = with_success()
     m.run(pause(3 * JOB_KEEP_MS))

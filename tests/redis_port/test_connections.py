@@ -138,6 +138,18 @@ async def test_break_of_a_lock_without_a_timeout_waits_until_its_holder_releases
         assert [await redis(*script("release", "k", "v")), await redis("SETNX", "k", "w")] == [1, 1]
 
 
+async def test_release_of_one_name_does_not_confirm_the_stop_of_a_whole_set():
+    async with serving() as (node, redis):
+        await redis("SET", "sample", "v", "NX")
+        (sample,) = (await node.get("sample")).holders
+        wants = [pb.Want(name="k"), pb.Want(name="other")]
+        request = pb.RequestId(client=b"c" * 16, sequence=1, not_after_ms=60_000)
+        hold = await node.lock(wants=wants, metadata=sample.metadata, in_use=True, request=request)
+        assert (await node.unlock(token=hold.token, force=True, stop_ms=-1)).told_to_stop
+        assert await redis(*script("release", "k", "v")) == 0
+        assert [holder.token for holder in (await node.get("k")).holders] == [hold.token]
+
+
 @pytest.mark.slow
 async def test_long_pipeline_is_answered_in_order_shares_entries_and_leaves_few_records():
     count = 4 * PIPELINE_MAX

@@ -111,6 +111,29 @@ def test_cancelling_a_run_that_has_just_succeeded_changes_nothing(page: Page, no
     expect(page.locator("#notices")).to_contain_text("Run v1 has succeeded, so it was not cancelled.")
 
 
+def test_holder_of_a_run_that_may_overlap_is_cancelled_under_its_jobs_name(page: Page, node: Nodes, client: Any):
+    start(node, "1", periodMs=DAY_MS, overlap=True)
+    page.goto(f"/ui/lock?name={JOB}@1")
+    page.locator("#todo").get_by_role("button", name="Cancel the run…").click()
+    fill(page, {"Reason": "it hangs", "Your name": "ann"})
+    press(page, "Stop the run")
+    expect(page.locator("#notices")).to_contain_text("Run 1 was cancelled.")
+    assert all(record.cancelled for record in client.runs(JOB))
+
+
+def test_job_is_not_offered_for_removal_while_it_runs_or_is_paused(page: Page, node: Nodes, client: Any):
+    token, card = start(node, "1", periodMs=DAY_MS)["token"], page.get_by_role("region", name="Scheduled job")
+    page.goto(f"/ui/lock?name={JOB}")
+    expect(card).to_contain_text("Run 1 has been running")
+    expect(card.get_by_role("button", name="Remove the job…")).to_have_count(0)
+
+    node.post("unlock", token=token, succeeded=True)
+    client.pause_job(JOB, 3600, reason="disk swap")
+    page.reload()
+    expect(card).to_contain_text("This job is paused until")
+    expect(card.get_by_role("button", name="Remove the job…")).to_have_count(0)
+
+
 def submit_twice(page: Page, path: str, verb: str, meanwhile: Callable[[], object]) -> None:
     """Submits the open dialog, loses the response, lets someone else act, and submits it again."""
     lose_response(page, f"**/v1/{path}")
