@@ -8,7 +8,9 @@ from lockd_client.celery import LockedTask, SingleScheduler, UniqueTask
 
 @pytest.fixture(autouse=True)
 def _without_prefix(broker):
-    del broker.app.conf["lockd_prefix"]
+    for layer in broker.app.conf.maps:  # Celery 5.6 also copies early settings to its defaults.
+        if "lockd_prefix" in layer:
+            del layer["lockd_prefix"]
 
 
 def test_beat_without_a_prefix_is_refused(broker, tmp_path):
