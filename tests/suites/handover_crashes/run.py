@@ -64,7 +64,7 @@ class Trial:
             uri = Place(f"{source.uri}{content}/").make(name, content)
             given = {"src_uri": uri}
         else:
-            uri = source.make(f"{species}{content}_core_100_1", content)
+            uri = source.make(f"user{content}_{name}", content)  # A personal copy may replace its species' database.
             given = {"src_uri": uri, "tgt_uri": target.database(name)}
         given |= {"contact": "ada@example.org", "comment": f"content {content}", "token": token}
         eventually(lambda: self.post(given), ENDS_WITHIN_S)
@@ -79,6 +79,7 @@ class Trial:
                 return True
         except urllib.error.HTTPError as error:
             if error.code < 500:
+                error.add_note(error.read().decode())
                 raise
             return False
         except OSError:
