@@ -202,3 +202,26 @@ def failures_stay_final(wire: Wire, found: dict[str, Any]) -> None:
     assert wire.ask("Lock", key="failed", **request).outcome == pb.ATTEMPTS_EXHAUSTED
     assert not wire.ask("Lock", key="second", **request).acquired
     assert wire.ask("Lock", key="third", **request).acquired
+
+
+def interventions_stay_in_force(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that stored cancellations and pauses still hold work back, if the release had them."""
+    if not (tokens := found.get("interventions")):
+        return
+    assert wire.ask("Unlock", token=tokens["stopping"], request=rich.holders_request(wire, 8)).released
+    for key in ("failed", "running"):
+        refused = _start_run(wire, "admin/load", key)
+        assert refused.outcome == pb.ATTEMPTS_EXHAUSTED
+        assert refused.run.cancelled.by == "bob"
+
+    def starts(name: str, key: str) -> bool:
+        return bool(_start_run(wire, name, key, **rich.PAUSED_JOBS[name]).acquired)
+
+    assert starts("admin/resumed", "after")
+    for name in ("admin/cron", "admin/every"):
+        (job,) = wire.ask("ListPeriodicJobs", prefix=name).jobs
+        assert job.pause.until_unix_ms > job.pause.since_unix_ms + 29 * rich.DAY_MS
+        assert not starts(name, "during")
+        assert wire.ask("ResumeJob", name=name).resumed
+        assert starts(name, "after")
+    assert not starts("admin/cron", "skipped")

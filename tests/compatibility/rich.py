@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from lockd.machine.versions import CLAIMS, HOLDERS, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import CLAIMS, HOLDERS, INTERVENTIONS, RUNS, SCHEDULES, STOPS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.wire import CALL_S, Wire, knows, plain
 from tests.support.eventually import eventually
@@ -27,6 +27,12 @@ DONE_KEY = "sha256:9f86 für 東京"
 SCHEDULE = "30 2 * * 1-5"
 DUE_UNIX_MS = 4_102_444_800_000
 ALLOWANCE_MS = 3_600_000
+PAUSED_JOBS: dict[str, dict[str, Any]] = {
+    "admin/cron": {"schedule": SCHEDULE, "due_in_ms": DAY_MS, "due_unix_ms": DUE_UNIX_MS},
+    "admin/every": {"period_ms": DAY_MS},
+    "admin/resumed": {"period_ms": DAY_MS},
+}
+"""The jobs that are paused, with the fields that schedule their runs. The last one is then resumed."""
 SECRET, REVOKED = ("lockd_" + 3 * word for word in ("a-stored-token", "a-revoked-token"))
 """The secrets of two access tokens that are created if the cluster uses tokens. The second is then revoked."""
 
@@ -124,6 +130,8 @@ def fill(wire: Wire) -> dict[str, Any]:
         features["schedules"] = _fill_schedules(filling)
     if version >= CLAIMS:
         features["failures"] = _fill_failures(filling)
+    if version >= INTERVENTIONS:
+        features["interventions"] = _fill_interventions(filling)
     return features | {
         "open_sessions": [first, second],
         "repeated": [
@@ -282,6 +290,27 @@ def _fill_failures(filling: Filling) -> dict[str, int]:
     filling.wire.ask("Renew", token=tokens["failed"], failure=pb.FAILURE_EXIT_CODE, failure_code=3, is_final=True)
     assert filling.ask("Unlock", token=tokens["failed"]).released
     return tokens
+
+
+def _fill_interventions(filling: Filling) -> dict[str, int]:
+    """Creates the cancellations and pauses of machine version 13, and returns the token of a run that is stopping."""
+    wire = filling.wire
+    by: dict[str, Any] = {"reason": "falsche Eingabe", "owner": "bob"}
+
+    def start(name: str, key: str, **fields: Any) -> Any:
+        return wire.ask("Lock", name=name, mode=pb.ONCE, key=key, ttl_ms=HOURS_MS, in_use=True, **fields)
+
+    assert wire.ask("Unlock", token=start("admin/load", "failed").token).released
+    stopping = start("admin/load", "running", request=holders_request(wire, 7)).token
+    for key in ("failed", "running"):
+        assert filling.ask("CancelRun", name="admin/load", key=key, **by).cancelled
+
+    for name, timing in PAUSED_JOBS.items():
+        assert wire.ask("Unlock", token=start(name, "before", **timing).token, succeeded=True).released
+        assert filling.ask("PauseJob", name=name, duration_ms=30 * DAY_MS, **by).paused
+        assert start(name, "skipped", **timing).outcome == pb.ATTEMPTS_EXHAUSTED
+    assert filling.ask("ResumeJob", name="admin/resumed", owner="bob").resumed
+    return {"stopping": int(stopping)}
 
 
 def _hash(secret: str) -> bytes:

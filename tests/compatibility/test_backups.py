@@ -11,6 +11,7 @@ from tests.compatibility.data_checks import (
     failures_stay_final,
     gives_a_valid_backup,
     holds_stay_in_use,
+    interventions_stay_in_force,
     leases_go_on,
     modes_still_work,
     queues_move_on,
@@ -54,6 +55,7 @@ def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path)
             stops_go_on(wire, found)
             schedules_go_on(wire, found)
             failures_stay_final(wire, found)
+            interventions_stay_in_force(wire, found)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
             if "modes" in found:  # This access token is the ticket's heir.

@@ -17,6 +17,7 @@ from tests.compatibility.data import cluster_for, wire_to
 from tests.compatibility.data_checks import (
     failures_stay_final,
     holds_stay_in_use,
+    interventions_stay_in_force,
     requests_still_act_once,
     runs_go_on,
     schedules_go_on,
@@ -117,6 +118,7 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
             stops_go_on(wire, found)
             schedules_go_on(wire, found)
             failures_stay_final(wire, found)
+            interventions_stay_in_force(wire, found)
 
 
 @pytest.mark.long("runs an older release")

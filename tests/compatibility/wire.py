@@ -14,7 +14,7 @@ from lockd_client.proto import lockd_pb2 as pb
 
 CALL_S = 60.0
 
-PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness", "overdue", "may_run_ms"}
+PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness", "overdue", "may_run_ms", "until_unix_ms"}
 """The fields that depend on the time of the call, and are therefore left out of comparisons."""
 
 ADDED = {"arrival", "in_use", "due_unix_ms", "failed"}

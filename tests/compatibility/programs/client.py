@@ -101,6 +101,7 @@ async def use(client: Any, prefix: str) -> None:
     if "--old-client" not in sys.argv:
         await use_recent_calls(client, f"{prefix}/recent")
         await use_waiting_breaks(client, f"{prefix}/waited")
+        await use_interventions(client, f"{prefix}/held back")
     await use_locks(client, name)
     await use_session(client, name)
     await use_elections(client, f"{prefix}/lead")
@@ -367,6 +368,27 @@ async def use_schedules(client: Any, name: str) -> None:
     assert (job.schedule, job.failed, job.overdue_at - job.due_at) == ("@yearly UTC", False, 3_600)
     assert [await settled(client.forget_runs(name)) for _ in range(2)] == [1, 0]
     assert await settled(client.forget_job(name)) is True
+
+
+async def use_interventions(client: Any, name: str) -> None:
+    def run(schedule: str) -> Any:
+        return client.run_once(name, cron=schedule, timezone="UTC")(for_client(client, lambda: 1 / 0))()
+
+    with raises(ZeroDivisionError):
+        await settled(run("@yearly"))
+    answer = await settled(client.cancel_run(name, reason="wrong input", owner="bob"))
+    assert (answer.cancelled, answer.record.cancelled.reason) == (True, "wrong input")
+    with raises(lockd_client.AttemptsExhausted):
+        await settled(run("@yearly"))
+    assert await settled(client.forget_run(name, answer.record.key)) is True
+
+    job = await settled(client.pause_job(name, timedelta(hours=2), reason="repairs"))
+    assert (job.paused, job.pause.reason) == (True, "repairs")
+    with raises(lockd_client.AttemptsExhausted):
+        await settled(run("@yearly"))
+    assert [await settled(client.resume_job(name)) for _ in range(2)] == [True, False]
+    assert await settled(client.forget_job(name)) is True
+    assert await settled(client.pause_job(name, 60, reason="repairs")) is None
 
 
 async def use_stops(client: Any, name: str) -> None:

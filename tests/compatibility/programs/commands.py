@@ -1,4 +1,4 @@
-"""Uses the commands, exit codes and JSON fields in the manual of release 0.19. ../README.md says when it may change.
+"""Uses the commands, exit codes and JSON fields in the manual of release 0.20. ../README.md says when it may change.
 
     python commands.py ENDPOINT CACERT TOKEN_FILE
 
@@ -170,6 +170,27 @@ def run_on_a_schedule() -> None:
     lockd("runs", "forget", "cron/export", "--job")
 
 
+def hold_a_job_back() -> None:
+    yearly = ("run", "cron/report", "--cron", "@yearly", "--")
+    lockd(*yearly, "sh", "-c", "exit 3", ends_with=3)
+    lockd("runs", "cancel", "cron/report", "--reason", "its query hangs", "--yes")
+    lockd(*yearly, "true", ends_with=1)
+    lockd("runs", "forget", "--prefix", "cron/report")
+    lockd("runs", "pause", "cron/report", "--for", "2h", "--reason", "database repairs")
+    assert asked("jobs", "runs", "jobs", "cron/report")["jobs"][0]["paused"] is True
+    lockd(*yearly, "true", ends_with=1)
+    lockd("runs", "resume", "cron/report")
+    lockd("runs", "resume", "cron/report", ends_with=1)
+    lockd("runs", "forget", "cron/report", "--job")
+
+
+def renew() -> None:
+    token = lockd("lock", "deploy", "--ttl", "20m").strip()
+    lockd("renew", "deploy", "--token", token)
+    lockd("unlock", "deploy", "--token", token)
+    lockd("renew", "deploy", "--token", token, ends_with=1)
+
+
 def run_a_crontab(folder: Path) -> None:
     """Runs `lockd cron` in a process of its own, since only a signal ends it."""
     crontab = folder / "jobs.crontab"
@@ -319,6 +340,9 @@ def main(endpoint: str, cacert: str, token_file: str) -> None:
         use_modes()
         run_once(folder)
         run_on_a_schedule()
+        if release(lockd("--version").split()[1]) >= [0, 20]:
+            hold_a_job_back()
+            renew()
         run_a_crontab(folder)
         break_locks()
         watch()

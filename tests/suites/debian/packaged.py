@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from lockd_client import LockdClient
-from tests.compatibility.released import COMMITS, unpack
+from tests.compatibility.released import NEWEST, unpack
 from tests.suites.debian.emulated import System, run
 from tests.support.examples import blocks
 from tests.support.load import Load
@@ -27,9 +27,6 @@ ROUND_EVERY_S = 2.0
 """Clients that never paused would take most of an emulated host's processor, and leave little for apt."""
 
 JOB_HOSTS = ("install.md", "Hosts that only run jobs")
-
-NEWEST = [each for each in COMMITS if each != "8931b8d0"][-1]
-"""The newest release whose packages Debian 12 and 13 can build. Those of 0.19 need a newer system Python."""
 
 UPGRADED = (NEWEST, "44382b68")
 """The releases whose packages are upgraded: the newest, and 0.11, whose /etc/default/lockd has another text."""
