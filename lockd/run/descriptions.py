@@ -1,5 +1,6 @@
 """Describes run records, and requests to release a lock, in words."""
 
+import os
 import signal
 from typing import TYPE_CHECKING
 
@@ -9,6 +10,9 @@ from lockd.wording import actor, timestamp
 
 if TYPE_CHECKING:
     from lockd_client import Asked, Intervention, RunRecord
+
+_WHY_NOT_STARTED = {NOT_FOUND: "command missing", os.EX_USAGE: "redirection refused"}
+"""The exit codes with which `lockd run` records that it has not started a scheduled job."""
 
 
 def state_of(record: RunRecord) -> str:
@@ -39,7 +43,7 @@ def describe_failure(record: RunRecord) -> str:
         "error": "exception",
         "expired": "host lost",
         "broken": "lock broken",
-        "not_started": "command missing" if code == NOT_FOUND else "not started",
+        "not_started": _WHY_NOT_STARTED.get(code, "not started"),
     }
     return descriptions[record.failure]
 

@@ -6,14 +6,15 @@ from lockd.cli.output.terminal import print_stderr
 from lockd.cli.wants import Want
 from lockd.escape import escaped
 from lockd.run.options import RunOptions
-from lockd.supervision.child import NOT_FOUND
 
 
-def record_missing_command(wants: tuple[Want, ...], options: RunOptions, cluster: Cluster) -> None:
-    """Records a failure that uses up no attempt, so a host that has the command can still run the job.
+def record_not_started(wants: tuple[Want, ...], options: RunOptions, cluster: Cluster, exit_code: int) -> None:
+    """Records a failure that uses up no attempt, so a host that is set up properly can still run the job.
 
-    Nothing is recorded if the run is done, or if another host is running it.
+    Nothing is recorded if the run has no schedule or is done, or if another host is running it.
     """
+    if not (options.every or options.cron):
+        return
     with connected(cluster) as client:
         from lockd_client import LockdError
         from lockd_client._schedules.run_spec import RunSpec
@@ -22,11 +23,11 @@ def record_missing_command(wants: tuple[Want, ...], options: RunOptions, cluster
         spec = RunSpec(**options.record_arguments, outage_limit=cluster.timeout)
         attempt = Attempt(wants, None, options.lease, 0.0, spec)
         try:
-            lock = attempt.new_lock(client, owner=options.owner, reason="its command is missing")
+            lock = attempt.new_lock(client, owner=options.owner, reason="its command cannot be started")
             attempt.acquire(client, lock)
             if attempt.token:
                 try:
-                    client.record_failure(attempt.token, "not_started", NOT_FOUND)
+                    client.record_failure(attempt.token, "not_started", exit_code)
                 finally:
                     lock.release()
         except LockdError as error:

@@ -271,7 +271,22 @@ def test_run_that_can_be_skipped_refuses_an_output_file_that_the_shell_empties(s
     assert code == 64
     assert "Put the redirection under the lock" in stderr
     assert not (sh.folder / "ran").exists()
-    assert not list(lockd_client.runs())
+    assert len(list(lockd_client.runs())) == options.startswith(("--cron", "--every"))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stderr", ["2> errors", "2> /dev/null"])
+def test_output_file_is_refused_wherever_stderr_goes(sh, stderr):
+    assert sh.run(f"lockd run job --once v1 -- touch ran > dump {stderr}")[0] == 64
+    assert not (sh.folder / "ran").exists()
+
+
+@pytest.mark.slow
+def test_scheduled_job_whose_output_file_is_refused_is_shown_as_failed_and_uses_no_attempt(lockd, sh):
+    job = "lockd run job --cron @yearly --attempts 1 -- echo rows"
+    assert sh.run(f"{job} > out 2> /dev/null")[0] == 64
+    assert re.search(r"^job .* failed +redirection refused", lockd("runs", "jobs").stdout, re.MULTILINE)
+    assert sh.run(f"{job} >> out; cat out") == (0, "rows\n", "")
 
 
 @pytest.mark.slow
@@ -287,8 +302,7 @@ def test_refusal_of_an_output_file_says_how_to_restore_a_result_that_it_has_empt
     [
         "lockd run job --once v1 -c 'echo rows > out'",
         "{ lockd run job --once v1 -- echo rows 2>&1; } > out 2> errors",
-        "lockd run job --once v1 -- echo rows > out 2> errors",
-        "lockd run job --once v1 -- echo rows > out 2> /dev/null",
+        "lockd run job --once v1 -- echo rows >> out 2> errors",
         "echo old > out; lockd run job --once v1 -- echo rows 1<> out",
         "lockd run job --once v1 -- echo rows >> out",
         "lockd run job --once v1 -- echo rows > out 2>&1",
@@ -298,17 +312,8 @@ def test_refusal_of_an_output_file_says_how_to_restore_a_result_that_it_has_empt
         "lockd run job -- echo rows > out",
     ],
 )
-def test_run_accepts_a_redirection_that_is_locked_is_a_log_cannot_be_skipped_or_would_hide_a_refusal(sh, line):
+def test_run_accepts_a_redirection_that_is_locked_is_a_log_or_cannot_be_skipped(sh, line):
     assert sh.run(f"{line}; cat out") == (0, "rows\n", "")
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("stderr", "warns"), [("2> log", True), ("2>&1; cp out log", False)])
-def test_skipped_run_warns_that_its_output_file_may_have_been_emptied(sh, lockd_client, stderr, warns):
-    lockd_client.run_once("job", key="v1")(lambda: None)()
-    _, log, _ = sh.run(f"lockd run job --once v1 -- echo rows > out {stderr}; cat log")
-    assert "is already done" in log
-    assert ("has just emptied the result" in log) is warns
 
 
 @pytest.mark.slow

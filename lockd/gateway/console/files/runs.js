@@ -14,7 +14,7 @@ export function stateOf({ succeeded, held, cancelled, paused }) {
 
 export const runBadge = (run) => badge(stateOf(run));
 
-const NOT_FOUND = 127;
+const WHY_NOT_STARTED = { 127: "command missing", 64: "redirection refused" };
 const FAILURES = {
   FAILURE_EXIT_CODE: (code) => `exit code ${code}`,
   FAILURE_SIGNAL: (code) => `killed by signal ${code}`,
@@ -23,7 +23,7 @@ const FAILURES = {
   FAILURE_ERROR: () => "exception",
   FAILURE_EXPIRED: () => "host lost",
   FAILURE_BROKEN: () => "lock broken",
-  FAILURE_NOT_STARTED: (code) => (code === NOT_FOUND ? "command missing" : "not started"),
+  FAILURE_NOT_STARTED: (code) => WHY_NOT_STARTED[code] ?? "not started",
 };
 
 /** Returns why a run's last attempt failed, or undefined if the cluster does not know that. */
