@@ -13,6 +13,7 @@ from lockd.redis_port import availability, listener
 from lockd.redis_port.connection import LOGIN_BYTES_MAX, PIPELINE_MAX, STALL_S
 from lockd.redis_port.freshness import Freshness
 from lockd_client.proto import lockd_pb2 as pb
+from tests.redis_port.lock_scripts import GET, RELEASES
 from tests.redis_port.raw_client import connected, listener_of, packed, script, serving
 from tests.support.eventually import async_eventually
 from tests.support.metrics import metrics
@@ -118,24 +119,61 @@ async def test_redis_locks_and_other_locks_exclude_each_other():
         assert b"held by 'reader'" in await redis("GET", "shared")
 
 
-async def test_holder_can_neither_extend_nor_end_a_lock_that_is_being_broken():
+async def start_break(node, name):
+    (holder,) = (await node.get(name)).holders
+    assert (await node.unlock(token=holder.token, force=True, stop_ms=-1)).told_to_stop
+
+
+@pytest.mark.parametrize("timeout", [(), ("EX", 600)])
+async def test_holder_can_check_and_release_a_lock_that_is_being_broken(timeout):
+    releases = [
+        script("release", "k", "v"),
+        ("EVAL", RELEASES[0], 1, "k", "v"),
+        script("extend", "k", "v", 0),
+        ("DEL", "k"),
+        ("PEXPIRE", "k", 0),
+    ]
+    async with serving() as (node, redis):
+        for release in releases:
+            assert await redis("SET", "k", "v", "NX", *timeout) == "+OK"
+            await start_break(node, "k")
+            assert await redis("GET", "k") == b"v"
+            assert await redis("EVAL", f"return {GET} == ARGV[1]", 1, "k", "v") == 1
+            assert await redis(*script("extend_if_positive", "k", "v", 0)) == 1
+            assert await redis(*script("extend", "k", "other", 600_000)) == 0
+            assert await redis(*script("release", "k", "other")) == 0
+            assert await redis("SETNX", "k", "w") == 0
+            assert await redis(*release) == 1
+            assert await redis("EXISTS", "k") == 0
+
+
+@pytest.mark.parametrize(
+    "extension",
+    [
+        script("extend_all", "k", "v", 600_000),
+        script("add_or_extend", "k", "v", 1000, 0),
+        ("EXPIRE", "k", 600),
+        ("SET", "k", "v", "XX", "EX", 600),
+    ],
+)
+async def test_lock_that_is_being_broken_lasts_for_its_ttl_after_a_refused_extension(extension):
     async with serving() as (node, redis):
         await redis("SET", "k", "v", "NX", "EX", 600)
-        (holder,) = (await node.get("k")).holders
-        await node.unlock(token=holder.token, force=True, stop_ms=600_000)
+        await start_break(node, "k")
+        assert await redis(*extension) in (0, None)
         assert await redis("GET", "k") not in (b"v", None)
-        assert await redis(*script("extend", "k", "v", 600_000)) == 0
-        assert [await redis(*script("release", "k", "v")), await redis("DEL", "k")] == [0, 0]
+        for release in script("release", "k", "v"), ("DEL", "k"), ("PEXPIRE", "k", 0):
+            assert await redis(*release) == 0
         assert not (await node.lock("k")).acquired
 
 
-async def test_break_of_a_lock_without_a_timeout_waits_until_its_holder_releases_it():
+async def test_lock_without_a_timeout_is_released_even_after_a_break_has_refused_its_extension():
     async with serving() as (node, redis):
-        await redis("SET", "k", "v", "NX")
-        (holder,) = (await node.get("k")).holders
-        assert (await node.unlock(token=holder.token, force=True, stop_ms=-1)).told_to_stop
-        assert [await redis(*script("release", "k", "other")), await redis("SETNX", "k", "w")] == [0, 0]
-        assert [await redis(*script("release", "k", "v")), await redis("SETNX", "k", "w")] == [1, 1]
+        await redis("SETNX", "k", "v")
+        await start_break(node, "k")
+        assert await redis("EXPIRE", "k", 600) == 0
+        assert await redis("GET", "k") == b"v"
+        assert await redis(*script("release", "k", "v")) == 1
 
 
 async def test_release_of_one_name_does_not_confirm_the_stop_of_a_whole_set():

@@ -289,7 +289,7 @@ async def test_expire_gives_the_lock_of_a_setnx_its_ttl_even_if_it_is_delayed(mo
 
 
 @pytest.mark.slow
-async def test_release_that_a_break_overtakes_leaves_the_lock_held(monkeypatch):
+async def test_release_that_a_break_overtakes_ends_the_break(monkeypatch):
     async with stopped_clock() as (lockd, redis):
         await redis("SET", "k", "v", "NX", "EX", 60)
         held = HeldCommands(monkeypatch, lockd, c.Release)
@@ -299,10 +299,8 @@ async def test_release_that_a_break_overtakes_leaves_the_lock_held(monkeypatch):
         breaking = asyncio.create_task(lockd.async_client().break_hold(token, reason="it hangs", stop_within=5))
         await async_eventually(lambda: lockd.holders("k")[0].stopping)
         held.deliver()
-        assert [await redis.read(), await redis("SETNX", "k", "w")] == [0, 0]
-        await lockd.advance_async(6)
+        assert [await redis.read(), await redis("SETNX", "k", "w")] == [1, 1]
         assert await breaking
-        assert await redis("SETNX", "k", "w") == 1
 
 
 @pytest.mark.slow
