@@ -16,7 +16,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from lockd.access.passwords import has_password
 from lockd.access.rules import RULES, rule_of
 from lockd.config import NAME, NAME_RULE, Auth, DeclaredToken, RoleName
 from lockd.machine import commands as c
@@ -27,6 +26,7 @@ from lockd.machine.quotas import list_quotas
 from lockd.machine.state import State
 from lockd.machine.tables import Credential, CycleLink, Hold
 from lockd.machine.wants import TREE_MODES
+from lockd.passwords import find_password
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.identity import Grant, Identity
 
@@ -368,7 +368,7 @@ class AccessPolicy:
 def _check_covers(grant: Grant, name: str, label: str) -> None:
     """Raises Refused if the lock name is outside the grant's prefixes. The error refers to the lock by `label`."""
     if not grant.covers(name):
-        label = "the name" if has_password(label) else label
+        label = "the name" if find_password(label) else label
         raise Refused(
             Reason.PERMISSION_DENIED,
             f"{label} is outside the prefixes of {grant.name}: {_listed(grant.prefixes)}",

@@ -161,7 +161,8 @@ def _masker(typed: Sequence[str]) -> Callable[[str], str]:
     """
     if not any(map(_MAY_HAVE_SECRET.search, typed)):
         return str
-    from lockd.workflows.passwords import MASK, has_password, mask_passwords  # Most commands start faster without it.
+    from lockd.passwords import MASK  # Most commands start faster without these.
+    from lockd.workflows.passwords import has_password, mask_passwords
 
     pairs = [*pairwise(typed), *(word.partition("=")[::2] for word in typed)]
     secrets = [value for option, value in pairs if option in _SECRET_VALUES and _SECRET_VALUES[option].match(value)]

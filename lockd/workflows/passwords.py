@@ -1,57 +1,28 @@
-"""Finds and masks passwords before text reaches a log, a report, a response or another service.
+"""Masks passwords before data reaches a log, a report, a response or another service.
 
-People do not always percent-encode a password, so it may contain @, /, ? or spaces, and a user name may contain @.
-Where text is ambiguous, too much is masked rather than too little.
+lockd/passwords.py finds them in a text. This module adds nested data, text that is cut off, and the environment.
 """
 
 import json
 import re
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
-MASK = "***"
+from lockd.passwords import HOST, KEYWORD, MASK, NO_PASSWORD, USER, find_password, mask_text, password_spans
 
-_SEARCH_MAX = 512  # characters to search for the end of a password that itself contains "://"
-_NAME = r"(?:password|passwd|pwd)"
-_FIELD_NAME = rf"""(?i:{_NAME}|-pass)(?=["']?[ ]?[:=])"""
-_HOST = r"(?:[\w.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])"
-
-_SUSPECT = re.compile("@|pass|pwd", re.IGNORECASE)
-"""Nothing is masked in a text without this. Searching for it first saves a second on an event with 100,000 IDs."""
-_USER = re.compile(r"://([^:/\[\n]{0,256}):")
-_NO_PASSWORD = re.compile(r"\d{0,5}(?:[/\s,;)'\"]|[.:](?:\s|$)|$)")  # a port, or a colon that ends a clause
-# In a report of a wait or a deadlock, a database's lock name is followed by an owner, such as ann@web1:812.
-_LOCK_BEFORE_OWNER = re.compile(r"\d{1,5}/[^\s@]*(?:, held by | -> )")
-_BEFORE_SERVER = re.compile(rf"@(?={_HOST}(?:[/?]|:\d))")
-_ENDS_USER = re.compile(rf"@{_HOST}(?:[/?\s]|:\d)")
+_FIELD_NAME = rf"""(?i:{KEYWORD}|-pass)(?=["']?[ ]?[:=])"""
+_ENDS_USER = re.compile(rf"@{HOST}(?:[/?\s]|:\d)")
 _SEPARATOR = re.compile("[:=]")
-_WORD = re.compile(r"\S*")
 _QUERY = re.compile(r"/[^/@?]*(\?)\w+=")
-_SECRET_KEY = re.compile(rf"(?:{_NAME}|^-{{1,2}}pass|db_?pass)$", re.IGNORECASE)
+_SECRET_KEY = re.compile(rf"(?:{KEYWORD}|^-{{1,2}}pass|db_?pass)$", re.IGNORECASE)
 _SECRET_VARIABLE = re.compile(r"(?:password|passwd|_pwd|_pw|(?:^|_|db)pass|^lockd_token)\d*$", re.IGNORECASE)
-_QUOTED = r"""(?:"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*')"""
-_ASSIGNMENTS = [
-    re.compile(pattern, re.IGNORECASE)
-    for pattern in (
-        rf"([?&]\w{{0,20}}{_NAME}=)[^&\n]*",  # a URL query
-        rf"(;\w{{0,20}}{_NAME}=)[^;\n]*",  # an ODBC or DBI connection string
-        rf"({_NAME}=)(?:{_QUOTED}|[^\s&;]+)",  # libpq, a command line, an environment variable
-        rf"""((?:{_NAME}|-pass)["']?[ ]?(?::|=>)[ ]?(["']))(?:(?!\2)[^\\\n]|\\.)*""",  # JSON, YAML, Perl
-        rf"((?<![^\s'\"])[\w.-]{{1,64}}:)(?!//)\S{{1,128}}(?=@{_HOST}(?:/|:\d))",  # an address without a scheme
-    )
-]
 
 
 def mask_passwords(value: Any) -> Any:
     """Returns a copy of a string, or of JSON-like data, with *** in place of each password."""
     if isinstance(value, str):
-        if not _SUSPECT.search(value):
-            return value
-        text = _mask_urls(value)
-        for pattern in _ASSIGNMENTS:
-            text = pattern.sub(rf"\1{MASK}", text)
-        return text
+        return mask_text(value)
     if isinstance(value, Mapping):
         return {
             mask_passwords(key): MASK if _is_secret(key, each) else mask_passwords(each) for key, each in value.items()
@@ -74,8 +45,8 @@ def mask_unfinished(text: str, *, is_cut: bool) -> str:
     if is_cut and (separator := _SEPARATOR.search(text, last_line)):
         return mask_unfinished(text[: separator.start()], is_cut=True) + separator[0]
     # If two streams share a pipe, whole lines of one can follow the unfinished line of the other.
-    user = _USER.match(text, max(text.rfind("://"), 0 if is_cut else last_line))
-    if not user or " " in user[1] or _NO_PASSWORD.match(text, user.end()) or _ENDS_USER.search(text, user.end()):
+    user = USER.match(text, max(text.rfind("://"), 0 if is_cut else last_line))
+    if not user or " " in user[1] or NO_PASSWORD.match(text, user.end()) or _ENDS_USER.search(text, user.end()):
         return text
     _, newline, later_lines = text[user.end() : last_line].partition("\n")
     return text[: user.end()] + MASK + newline + later_lines
@@ -102,8 +73,12 @@ def _is_json(text: str) -> bool:
 
 
 def has_password(value: Any) -> bool:
-    """Returns True if mask_passwords() would mask something in a string or in JSON-like data."""
-    return bool(mask_passwords(value) != value)
+    """Returns whether a string, or JSON-like data, may contain a password."""
+    if isinstance(value, Mapping):
+        return any(_is_secret(key, each) or has_password([key, each]) for key, each in value.items())
+    if isinstance(value, list | tuple):
+        return any(map(has_password, value))
+    return isinstance(value, str) and find_password(value, or_guess=True) is not None
 
 
 def secret_variables(environment: Mapping[str, str]) -> list[str]:
@@ -120,7 +95,7 @@ def is_secret_name(variable: str) -> bool:
 
 def passwords_in_urls(text: str) -> set[str]:
     """Returns the passwords of the URLs in a text, both as they are written and decoded."""
-    return {each for start, end in _password_spans(text) for each in (text[start:end], unquote(text[start:end]))}
+    return {each for start, end in password_spans(text) for each in (text[start:end], unquote(text[start:end]))}
 
 
 def encode_credentials(url: str) -> str:
@@ -141,40 +116,3 @@ def encode_credentials(url: str) -> str:
 def _is_secret(key: object, value: object) -> bool:
     is_scalar = isinstance(value, str | int | float) and not isinstance(value, bool) and value != ""
     return is_scalar and isinstance(key, str) and _SECRET_KEY.search(key[-20:]) is not None
-
-
-def _mask_urls(text: str) -> str:
-    parts, position = [], 0
-    for start, end in _password_spans(text):
-        parts += [text[position:start], MASK]
-        position = end
-    return "".join([*parts, text[position:]])
-
-
-def _password_spans(text: str) -> Iterator[tuple[int, int]]:
-    """Yields the start and the end of the password of each URL."""
-    position = 0
-    for user in _USER.finditer(text):
-        if user.start() >= position and (length := _password_length(text, user)):
-            position = user.end() + length
-            yield user.end(), position
-
-
-def _password_length(text: str, user: re.Match[str]) -> int:
-    """Returns the length of the password that follows `://USER:`, or 0 if what follows is not one."""
-    start = user.end()
-    next_url = text.find("://", start)
-    rest = text[start:] if next_url < 0 else text[start:next_url]
-    if _LOCK_BEFORE_OWNER.match(rest):
-        return 0
-    has_space = " " in user[1]
-    looks_harmless = has_space or _NO_PASSWORD.match(rest) is not None
-    if "@" not in rest and not looks_harmless:
-        rest = text[start : start + _SEARCH_MAX]
-    # The clearest end is an @ before HOST/ or HOST:PORT. The password ends at the last @ of that word.
-    servers = [found.start() for found in _BEFORE_SERVER.finditer(rest)]
-    if servers or looks_harmless:
-        word = _WORD.match(rest, servers[-1] if servers else 0)
-        assert word is not None
-        return max(rest.rfind("@", 0, word.end()), 0)
-    return max(rest.partition("\n")[0].rfind("@"), 0)

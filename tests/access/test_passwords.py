@@ -1,4 +1,4 @@
-"""Tests that a node stores no new name or key with the password of a URL, and never repeats that password."""
+"""Tests that a node stores no new name or key with a password, and never repeats that password."""
 
 from typing import Any
 
@@ -9,6 +9,7 @@ from lockd.access import passwords
 from lockd.access.authorization import _check_covers
 from lockd.config import RedisSettings
 from lockd.machine.commands import Role
+from lockd.passwords import Form, find_password
 from lockd.serving.errors import Refused
 from lockd.serving.identity import Grant
 from lockd_client.proto import lockapi_pb2
@@ -27,15 +28,49 @@ URL = "postgresql://app:S3CRET@db.invalid/shop"
         f"migrate/{URL}",
         f"a/http://web/b {URL}",
         f"https://web:8443|{URL}",
-        "mysql://db:3306/shop?password=S3CRET",
-        "Server=db;Pwd=S3CRET",
+        f"{URL}?password=S3CRET",
         "mysql://app:1234@db/shop",
         "mysql://app:***S3CRET@db/shop",
         "mysql://o'neil:S3|C/R ET@db/shop",
     ],
 )
 def test_password_is_found_wherever_its_url_begins(name):
-    assert passwords.has_password(name)
+    assert find_password(name) is Form.LOGIN
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "mysql://db:3306/shop?password=S3CRET",
+        "mysql://app@db:3306/shop?ssl=1&sslpassword=S3@CRET",
+        "jdbc:sqlserver://db:1433;password=S3@CRET",
+        "Server=db;Pwd=S3CRET",
+        "Password=S3CRET;Server=db",
+        "migrate/Password=S3CRET;User ID=app",
+        "password=S3CRET",
+        "host=db password=S3CRET",
+        "migrate/password=S3CRET host=db",
+        "host=db password = 'S3 CRET' dbname=shop",
+    ],
+)
+def test_password_is_found_in_a_query_or_a_connection_string(name):
+    assert find_password(name) is Form.FIELD
+
+
+@pytest.mark.parametrize(
+    ("name", "advice", "followed"),
+    [
+        ("sync:https://web:ann@example.org", "put a / after the URL's host", "sync:https://web/:ann@example.org"),
+        ("build;pwd=/srv/app", "give the field another name", "build;dir=/srv/app"),
+        ("https://example.org/j/1?pwd=x", "give the field another name", "https://example.org/j/1?code=x"),
+        ("host=db password=S3CRET", "Leave out the field", "host=db"),
+    ],
+)
+async def test_advice_of_a_refusal_fits_the_form_of_the_password(name, advice, followed):
+    async with running() as node:
+        with pytest.raises(Refusal, match=advice):
+            await node.lock(name)
+        assert (await node.lock(followed)).acquired
 
 
 @pytest.mark.parametrize(
@@ -46,7 +81,15 @@ def test_password_is_found_wherever_its_url_begins(name):
         "fetch/https://web:8443/@ann/posts?page=2",
         "build/ssh://git@host:org/repo@v1",
         "user:17:ann@example.org",
+        "user:17:ann@example.org/cart",
         "reset-password/ann;step=2",
+        "reset-password=ann step=2",
+        "users/password=expired",
+        "has_password=1 host=db",
+        "host=db password=xxx dbname=shop",
+        "host=db password=***",
+        "host=db password=''",
+        "Password=;Server=db",
         "migrate/postgresql://app:***@db/shop",
         "migrate/postgresql://app:xxxxx@db/shop",
         "mysql://db/shop?password=***&ssl=1",
@@ -59,7 +102,7 @@ def test_password_is_found_wherever_its_url_begins(name):
     ],
 )
 def test_name_that_only_resembles_a_login_is_accepted(name):
-    assert not passwords.has_password(name)
+    assert find_password(name) is None
 
 
 async def test_grpc_calls_that_would_store_a_password_are_refused():
@@ -107,7 +150,7 @@ async def test_redis_lock_with_a_password_is_refused_without_repeating_it():
 async def test_redis_client_that_polls_an_older_hold_learns_that_its_name_is_refused(monkeypatch):
     async with running(redis=RedisSettings()) as node, connected(node.daemon.redis_port) as redis:
         with monkeypatch.context() as older_release:
-            older_release.setattr(passwords, "has_password", lambda _text: False)
+            older_release.setattr(passwords, "find_password", lambda _text: None)
             await node.lock(URL)
         assert "contains a password" in str(await redis("SET", URL, "value", "NX", "PX", "30000"))
 
@@ -117,7 +160,7 @@ async def test_what_an_older_release_accepted_can_be_retried_renewed_shrunk_and_
     async with running() as node:
         request = pb.RequestId(id=b"first", not_after_ms=node.admission.clock_ms + 240_000)
         with monkeypatch.context() as older_release:
-            older_release.setattr(passwords, "has_password", lambda _text: False)
+            older_release.setattr(passwords, "find_password", lambda _text: None)
             token = (await node.lock(wants=wants, ttl_ms=120_000, request=request)).token
             await node.call("SetSize", name=f"{URL}/slots", size=2)
 

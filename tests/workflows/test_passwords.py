@@ -64,6 +64,8 @@ def test_text_without_a_password_is_not_masked(text: str) -> None:
 def test_fields_named_like_a_password_are_masked() -> None:
     event = {"db": {"-pass": "pw", "dbPassword": 1234, "password": ""}, "qc_pass": "yes"}
     assert mask_passwords(event) == {"db": {"-pass": "***", "dbPassword": "***", "password": ""}, "qc_pass": "yes"}
+    assert has_password([event])
+    assert not has_password({"db": {"password": ""}, "qc_pass": "yes", "port": 1})
 
 
 @pytest.mark.slow

@@ -10,6 +10,7 @@ import structlog
 
 from lockd.logs.setup import AUDIT_LOGGER
 from lockd.machine.commands import Role
+from lockd.passwords import MASK
 from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.grpc.rpc import Send
@@ -25,7 +26,7 @@ from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.listing import Containing
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.memory import JobMemory
-from lockd.workflows.passwords import MASK, mask_passwords
+from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import (

@@ -499,7 +499,7 @@ def test_errors_of_the_locker_do_not_repeat_a_password(locker: ResourceLocker) -
 
 
 def test_error_does_not_repeat_a_password_that_an_earlier_release_stored(lockd_server, monkeypatch) -> None:
-    monkeypatch.setattr("lockd.access.passwords.without_password", str)
+    monkeypatch.setattr("lockd.access.passwords.find_password", lambda _text: None)
     with ResourceLocker(f"lockd://{lockd_server.endpoint}") as locker:
         with monkeypatch.context() as earlier_release:
             earlier_release.setattr(resources, "without_password", str)
