@@ -34,7 +34,7 @@ PIP, DEBIAN = "/usr/local/bin", "/usr/bin"
 CRON_PATH = "/usr/bin:/bin"
 SYSTEMD_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TIMER, LEADER, GPU = "With systemd timers", "Leader election", "Semaphores"
-PAGES = {TIMER: "jobs/scheduled-jobs.md", GPU: "locks/kinds.md"}
+PAGES = {TIMER: "jobs/schedules.md", GPU: "locks/kinds.md"}
 """The pages of the sections that are not in recipes.md."""
 
 WORK = """#!/bin/sh
@@ -141,7 +141,7 @@ def test_example_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Hos
 
 def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Hosts) -> None:
     hosts.finish()
-    for _, command, environment in cron_jobs(*examples.blocks("jobs/scheduled-jobs.md", "", "crontab")):
+    for _, command, environment in cron_jobs(*examples.blocks("jobs/schedules.md", "", "crontab")):
         programs = [each.split()[0] for each in option(command, "-c").split("&&")]
         for program in programs:
             hosts.program(program)
@@ -152,7 +152,7 @@ def test_each_crontab_line_of_the_manual_runs_its_job_without_output(hosts: Host
 
 def test_recipes_give_lockd_the_same_schedule_as_the_scheduler() -> None:
     for schedule, command, _ in cron_jobs(
-        SYSTEM_CRONTAB, *examples.blocks("jobs/scheduled-jobs.md", "With cron", "crontab")
+        SYSTEM_CRONTAB, *examples.blocks("jobs/schedules.md", "With cron", "crontab")
     ):
         assert option(command, "--cron") == schedule
     hour, minute = map(int, unit(TIMER, 1)["Timer"]["OnCalendar"].split(":"))
@@ -175,7 +175,7 @@ def runs_at(lockd: InProcessLockd, expression: str, *times: str) -> list[str]:
 def test_monthly_recipe_runs_once_in_a_month_of_31_days(lockd_server: InProcessLockd) -> None:
     (command,) = [
         command
-        for _, command, _ in cron_jobs(*examples.blocks("jobs/scheduled-jobs.md", "", "crontab"))
+        for _, command, _ in cron_jobs(*examples.blocks("jobs/schedules.md", "", "crontab"))
         if "invoices" in command
     ]
     ran = runs_at(lockd_server, option(command, "--cron"), "01-01T06:01", "01-31T23:00", "02-01T06:01")
@@ -189,7 +189,7 @@ def test_timer_that_catches_up_at_boot_leaves_the_next_run_for_its_time(lockd_se
 
 
 def test_time_limit_example_stops_a_hung_job_and_lets_the_next_host_try(hosts: Hosts) -> None:
-    (command,) = examples.blocks("jobs/scheduled-jobs.md", "Hung jobs", "sh")
+    (command,) = examples.blocks("jobs/schedules.md", "Hung jobs", "sh")
     hosts.program("report")
     with hosts.starts(command.replace(" 2h ", " 0.2s ")) as hung:
         assert hung.end()[0] == 124
@@ -200,7 +200,7 @@ def test_time_limit_example_stops_a_hung_job_and_lets_the_next_host_try(hosts: H
 
 
 def test_minimum_hold_example_runs_the_job_on_one_host_and_skips_it_silently_on_the_other(hosts: Hosts) -> None:
-    (command,) = examples.blocks("jobs/scheduled-jobs.md", "Jobs without a schedule", "sh")
+    (command,) = examples.blocks("jobs/schedules.md", "Jobs without a schedule", "sh")
     hosts.program("sync-mirror")
     hosts.finish()
     with hosts.starts(command) as first:
@@ -211,7 +211,7 @@ def test_minimum_hold_example_runs_the_job_on_one_host_and_skips_it_silently_on_
 
 
 def test_scheduled_function_examples_run_once_in_each_period(lockd_server: InProcessLockd) -> None:
-    _, example = examples.examples("jobs/scheduled-jobs.md", "In Python")
+    _, example = examples.examples("jobs/schedules.md", "In Python")
     done: list[str] = []
     page: dict[str, Any] = {
         "send_invoices": lambda: done.append("invoices"),

@@ -54,7 +54,7 @@ def test_leader_example_works_while_it_is_the_leader_and_resigns_on_sigterm(lock
 
 @pytest.mark.slow
 def test_first_crontab_of_the_guide_passes_the_check(reader: Reader) -> None:
-    (reader.home / "jobs.crontab").write_text(blocks("jobs/crontab.md", "", "crontab")[0])
+    (reader.home / "jobs.crontab").write_text(blocks("jobs/scheduled-jobs.md", "", "crontab")[0])
     _heading, job = reader.type("lockd cron --check jobs.crontab").splitlines()
     assert job.startswith("cron/backup ")
     assert "T04:00" in job

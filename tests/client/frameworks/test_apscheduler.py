@@ -1,4 +1,4 @@
-"""Runs the APScheduler example of docs/jobs/scheduled-jobs.md on three simulated hosts."""
+"""Runs the APScheduler example of docs/jobs/schedules.md on three simulated hosts."""
 
 from functools import partial
 from typing import Any
@@ -16,7 +16,7 @@ HOSTS = 3
 @pytest.mark.slow
 def test_apscheduler_example_runs_its_job_once_per_period_across_three_schedulers(lockd_server: InProcessLockd) -> None:
     """The schedulers fire every real second, but lockd's clock moves only when the test advances it."""
-    example, _ = examples("jobs/scheduled-jobs.md", "In Python")
+    example, _ = examples("jobs/schedules.md", "In Python")
     example = example.replace("db1,db2,db3", lockd_server.endpoint).replace("hour=4", 'second="*"')
     example = example.replace("0 4 * * *", "* * * * *")
     assert "db1" not in example

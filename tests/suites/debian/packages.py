@@ -293,7 +293,7 @@ def change_to_client(host: Host, folder: Path) -> None:
 
 def check_recipes(host: Host) -> None:
     """Starts and stops the manual's services. Each program must get one SIGTERM, and no unit may fail."""
-    for unit in blocks("jobs/scheduled-jobs.md", "", "ini") + blocks("locks/recipes.md", "", "ini"):
+    for unit in blocks("jobs/schedules.md", "", "ini") + blocks("locks/recipes.md", "", "ini"):
         # The long election timeout of this cluster raises its shortest TTL to 20 seconds.
         host.run(f"cat >{unit.splitlines()[0].removeprefix('# ')}", unit.replace("--ttl 10", "--ttl 30").encode())
     host.run("systemctl daemon-reload && systemctl enable --now report.timer")
