@@ -66,7 +66,7 @@ def _forecast(settings: Settings, run: Run) -> Forecast:
             problems.append(str(error))
         else:
             problems += [f"cannot copy to {target}: {problem}" for problem in found.problems]
-            notes += found.warnings
+            notes += [*found.warnings, *found.advice]
             if found.is_rehearsed:
                 notes.append(f"The schema was rehearsed in a temporary database on {target.location}, now dropped")
             elif target.engine == "mysql":

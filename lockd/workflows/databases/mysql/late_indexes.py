@@ -3,9 +3,12 @@
 Sorting an index once is much faster than inserting each row into it. Only a table's last indexes are built late,
 because a new index goes to the end. Each change is first tried on the empty table, so a table that the server would
 not restore exactly keeps its indexes. The verification compares the finished definitions all the same.
+
+A sort needs room in the server's `tmpdir`. If the target lacks that, the table is copied again with its indexes. But a
+replica would stop replicating, so nothing is built late on a server that may have one.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from itertools import takewhile
 
 import pymysql
@@ -13,6 +16,7 @@ import pymysql
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import is_transient_code, quoted
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat
+from lockd.workflows.databases.mysql import replicas
 from lockd.workflows.databases.mysql.connection import Execute, labelling_errors, prepare_for_definitions, version_of
 from lockd.workflows.databases.mysql.indexes import Index, columns_in_need, indexes_of
 from lockd.workflows.databases.mysql.parallel import counting, in_parallel
@@ -21,6 +25,16 @@ from lockd.workflows.databases.mysql.tables import Table, creating_statement
 
 ROWS_MIN = 100_000
 """With fewer rows, the additional statements would take about as long as they save."""
+
+
+def advice(on_target: Execute, tables: Iterable[Table]) -> list[str]:
+    """Says why these tables will be copied with their indexes in place, if that makes their copy slower."""
+    large = (table for table in tables if table.estimated_rows >= ROWS_MIN and _is_plain(table))
+    if any(_late(indexes_of(table.statement), set()) for table in large) and (reason := replicas.evidence(on_target)):
+        return [
+            f"The target's server will get large tables with their indexes in place, which is slower, because {reason}"
+        ]
+    return []
 
 
 class LateIndexes:
@@ -44,12 +58,13 @@ class LateIndexes:
 
         def drop(execute: Execute, table: Table) -> None:
             with labelling_errors(self._scratch, f"table {table.name}"):
-                self._drop(execute, table, {column for name, column in needed if name == table.name.lower()})
+                if not replicas.evidence(execute):
+                    self._drop(execute, table, {column for name, column in needed if name == table.name.lower()})
 
         in_parallel(self._scratch, drop, tables, 1, self._heartbeat)  # Changes of related tables could deadlock.
 
     def build(self, threads: int) -> list[Table]:
-        """Builds the dropped indexes, and returns the tables for which the server could not, as for lack of room.
+        """Builds the dropped indexes, and returns the tables for which there was no room, or a new replica.
 
         Those tables are empty again, and have all their indexes.
         """
@@ -57,7 +72,8 @@ class LateIndexes:
         def build(execute: Execute, group: Sequence[Table]) -> None:
             for table in group:
                 with labelling_errors(self._scratch, f"table {table.name}"):
-                    is_built[table.name] = _try_to_alter(execute, table, _additions(self._dropped[table.name]))
+                    additions = _additions(self._dropped[table.name])
+                    is_built[table.name] = not replicas.evidence(execute) and _try_to_alter(execute, table, additions)
                     if is_built[table.name]:  # MySQL may still have the statistics of the table's first few rows.
                         execute(f"ANALYZE TABLE {quoted(table.name)}")
 
