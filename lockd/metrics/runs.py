@@ -7,6 +7,7 @@ from prometheus_client.core import GaugeMetricFamily as Gauge
 
 from lockd.machine.jobs import count_failed, count_overdue, in_overdue_order, overdue_ms
 from lockd.machine.state import State
+from lockd.machine.status import job_status
 
 JOBS_MAX = 200
 """This many scheduled jobs get series of their own: those that became overdue first, or will do so next. So do as many
@@ -39,9 +40,10 @@ def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
     names = {name for each in groups for name in islice(filter(can_see, each), JOBS_MAX)}
     for name in sorted(names):
         job = state.jobs[name]
-        overdue.add_metric([name], max(0, state.scalars.clock_ms - overdue_ms(state, job)) / 1000)
-        failed.add_metric([name], job.has_failed)
-        paused.add_metric([name], job.pause_at(state.scalars.clock_ms) is not None)
+        status = job_status(job, overdue_ms(state, job), state.scalars.clock_ms)
+        overdue.add_metric([name], status.overdue_by_ms / 1000)
+        failed.add_metric([name], status.has_failed)
+        paused.add_metric([name], status.is_paused)
         due.add_metric([name], job.due_unix_ms / 1000)
         success.add_metric([name], job.success.ended_unix_ms / 1000 if job.success else 0)
     yield from (overdue, failed, paused, due, success)

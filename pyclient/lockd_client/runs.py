@@ -4,6 +4,8 @@ from dataclasses import dataclass
 from typing import Literal
 
 FailureCause = Literal["exit_code", "signal", "time_limit", "stopped", "error", "expired", "broken", "not_started"]
+RunState = Literal["not_yet_run", "running", "succeeded", "failed", "stopping", "cancelled", "skipped"]
+JobState = Literal["paused", "overdue", "not_yet_run", "stopping", "cancelled", "failed", "running", "succeeded"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +54,9 @@ class RunRecord:
             records from before release 0.11.
         cancelled: Who cancelled the run and why, or None. A cancelled run is final.
         paused: The pause because of which the run was skipped, or None. A skipped run is final too.
+        state: `running`, `succeeded`, `failed` (also if a pause has skipped its retry), `stopping` (cancelled, but
+            still running), `cancelled`, `skipped` (never tried, because of a pause) or `not_yet_run`. It is None if
+            the node is too old to say.
     """
 
     name: str
@@ -73,6 +78,7 @@ class RunRecord:
     next_due: float | None = None
     cancelled: Intervention | None = None
     paused: Intervention | None = None
+    state: RunState | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,7 +108,8 @@ class PeriodicJob:
     Attributes:
         name: The name of the lock.
         every: Its period in seconds, or 0 if it has a `schedule`.
-        last_attempt: The run that was attempted most recently.
+        last_attempt: The run that was attempted most recently. If there is none, this has no attempts, and the state
+            `not_yet_run`.
         last_success: The run that succeeded most recently, or None.
         overdue_at: The Unix time at which the job becomes overdue, unless it succeeds before.
         overdue: Whether that time has passed. The cluster measures this without a wall clock.
@@ -111,6 +118,8 @@ class PeriodicJob:
         failed: Whether the last attempt that has ended failed. It stays true while the next one runs.
         paused: Whether the job is paused. It is not overdue meanwhile.
         pause: Its latest pause, which may have ended, or None.
+        state: The first that applies of `paused`, `overdue`, `not_yet_run`, `stopping`, `cancelled`, `failed`,
+            `running` and `succeeded`. It is None if the node is too old to say.
     """
 
     name: str
@@ -124,3 +133,4 @@ class PeriodicJob:
     failed: bool = False
     paused: bool = False
     pause: Intervention | None = None
+    state: JobState | None = None

@@ -52,6 +52,7 @@ async def test_repeated_cancel_reports_how_the_holder_has_stopped():
     assert (first.cancelled, first.outcome, first.run.held) == (True, pb.STOPPING, True)
     assert (last.cancelled, last.outcome, last.confirmed) == (True, pb.RELEASED, True)
     assert (later.outcome, later.run.cancelled.reason) == (pb.ATTEMPTS_EXHAUSTED, "hangs")
+    assert [each.run.state for each in (grant, first, last)] == [pb.RUN_RUNNING, pb.RUN_STOPPING, pb.RUN_CANCELLED]
 
 
 async def test_job_is_paused_and_resumed_over_http():
@@ -65,6 +66,8 @@ async def test_job_is_paused_and_resumed_over_http():
         resumed = (await http.post("/v1/periodic-jobs/resume", json={"name": "db/team/a"})).json()
         cancelled = (await http.post("/v1/runs/cancel", json=CANCEL)).json()
     assert job["paused"]
+    assert (job["state"], resumed["job"]["state"]) == ("JOB_PAUSED", "JOB_SUCCEEDED")
+    assert skipped["run"]["state"] == "RUN_SKIPPED"
     assert int(job["pause"]["untilUnixMs"]) - int(job["pause"]["sinceUnixMs"]) == DAY_MS
     assert (skipped["outcome"], skipped["run"]["paused"]["reason"]) == ("ATTEMPTS_EXHAUSTED", "repairs")
     assert forgetting.status_code == 409

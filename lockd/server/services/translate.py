@@ -21,6 +21,7 @@ from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, NAMES_PER_REQUEST_MAX, RUN_KEEP_MAX_MS
 from lockd.machine.queries import place_after
+from lockd.machine.status import run_state
 from lockd.machine.tables import Asked, CycleLink, Intervention, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
@@ -615,6 +616,7 @@ def run(found: Run | None) -> Fields | None:
         "cancelled": intervention(found.cancelled),
         "paused": intervention(found.paused),
         "max_attempts": found.max_attempts,
+        "state": f"RUN_{run_state(found).name}",
     }
 
 

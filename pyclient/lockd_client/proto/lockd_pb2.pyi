@@ -54,6 +54,29 @@ class Failure(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     FAILURE_BROKEN: _ClassVar[Failure]
     FAILURE_NOT_STARTED: _ClassVar[Failure]
 
+class RunState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    RUN_UNSPECIFIED: _ClassVar[RunState]
+    RUN_NOT_YET_RUN: _ClassVar[RunState]
+    RUN_RUNNING: _ClassVar[RunState]
+    RUN_SUCCEEDED: _ClassVar[RunState]
+    RUN_FAILED: _ClassVar[RunState]
+    RUN_STOPPING: _ClassVar[RunState]
+    RUN_CANCELLED: _ClassVar[RunState]
+    RUN_SKIPPED: _ClassVar[RunState]
+
+class JobState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+    __slots__ = ()
+    JOB_UNSPECIFIED: _ClassVar[JobState]
+    JOB_PAUSED: _ClassVar[JobState]
+    JOB_OVERDUE: _ClassVar[JobState]
+    JOB_NOT_YET_RUN: _ClassVar[JobState]
+    JOB_STOPPING: _ClassVar[JobState]
+    JOB_CANCELLED: _ClassVar[JobState]
+    JOB_FAILED: _ClassVar[JobState]
+    JOB_RUNNING: _ClassVar[JobState]
+    JOB_SUCCEEDED: _ClassVar[JobState]
+
 class ModeFilter(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
     ANY_MODE: _ClassVar[ModeFilter]
@@ -164,6 +187,23 @@ FAILURE_ERROR: Failure
 FAILURE_EXPIRED: Failure
 FAILURE_BROKEN: Failure
 FAILURE_NOT_STARTED: Failure
+RUN_UNSPECIFIED: RunState
+RUN_NOT_YET_RUN: RunState
+RUN_RUNNING: RunState
+RUN_SUCCEEDED: RunState
+RUN_FAILED: RunState
+RUN_STOPPING: RunState
+RUN_CANCELLED: RunState
+RUN_SKIPPED: RunState
+JOB_UNSPECIFIED: JobState
+JOB_PAUSED: JobState
+JOB_OVERDUE: JobState
+JOB_NOT_YET_RUN: JobState
+JOB_STOPPING: JobState
+JOB_CANCELLED: JobState
+JOB_FAILED: JobState
+JOB_RUNNING: JobState
+JOB_SUCCEEDED: JobState
 ANY_MODE: ModeFilter
 ONLY_EXCLUSIVE: ModeFilter
 ONLY_SHARED: ModeFilter
@@ -608,7 +648,7 @@ class Intervention(_message.Message):
     def __init__(self, reason: _Optional[str] = ..., by: _Optional[str] = ..., by_identity: _Optional[str] = ..., since_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ...) -> None: ...
 
 class Run(_message.Message):
-    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms", "cancelled", "paused", "max_attempts")
+    __slots__ = ("name", "key", "succeeded", "held", "attempts", "token", "owner", "identity", "began_unix_ms", "ended_unix_ms", "expires_ms", "keep_ms", "period_ms", "schedule", "failure", "failure_code", "is_final", "next_due_unix_ms", "cancelled", "paused", "max_attempts", "state")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
@@ -630,6 +670,7 @@ class Run(_message.Message):
     CANCELLED_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     MAX_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     succeeded: bool
@@ -651,7 +692,8 @@ class Run(_message.Message):
     cancelled: Intervention
     paused: Intervention
     max_attempts: int
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: _Optional[bool] = ..., held: _Optional[bool] = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ..., cancelled: _Optional[_Union[Intervention, _Mapping]] = ..., paused: _Optional[_Union[Intervention, _Mapping]] = ..., max_attempts: _Optional[int] = ...) -> None: ...
+    state: RunState
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., succeeded: _Optional[bool] = ..., held: _Optional[bool] = ..., attempts: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[_Union[Failure, str]] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ..., cancelled: _Optional[_Union[Intervention, _Mapping]] = ..., paused: _Optional[_Union[Intervention, _Mapping]] = ..., max_attempts: _Optional[int] = ..., state: _Optional[_Union[RunState, str]] = ...) -> None: ...
 
 class ListRunsRequest(_message.Message):
     __slots__ = ("prefix", "name", "key", "after", "limit")
@@ -678,7 +720,7 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class PeriodicJob(_message.Message):
-    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed", "paused", "pause")
+    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed", "paused", "pause", "state")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
@@ -690,6 +732,7 @@ class PeriodicJob(_message.Message):
     FAILED_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     PAUSE_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
     name: str
     period_ms: int
     last_attempt: Run
@@ -701,7 +744,8 @@ class PeriodicJob(_message.Message):
     failed: bool
     paused: bool
     pause: Intervention
-    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ...) -> None: ...
+    state: JobState
+    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ..., state: _Optional[_Union[JobState, str]] = ...) -> None: ...
 
 class ListPeriodicJobsRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit")
