@@ -162,7 +162,7 @@ class NodeCollector(Collector):
         yield call_counts("Calls completed on this node, by method and by outcome or refusal reason.", sources.calls)
         yield histogram(
             "lockd_call_duration_seconds",
-            "Duration of answered calls, excluding Lock calls that had to wait.",
+            "Duration of answered calls, excluding Lock calls that may have waited for their lock.",
             "method",
             sources.calls.durations,
         )

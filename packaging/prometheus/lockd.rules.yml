@@ -120,8 +120,8 @@ groups:
           summary: "{{ $labels.method }} calls to {{ $labels.job }} take {{ $value | humanizeDuration }}"
           runbook: docs/alerts.md#lockdslowcalls
           description: >-
-            This does not include time spent waiting for a lock. Check the disks, the leader's CPU (a node uses at most
-            one core), and whether one caller is sending an unusual number of requests.
+            This does not include waits for a lock, such as those of standby hosts. Check the disks, the leader's CPU (a
+            node uses at most one core), and whether one caller is sending an unusual number of requests.
 
       - alert: LockdManyElections
         # A restart may cause two elections: one as the node stops, and one if it has the highest priority. Only three

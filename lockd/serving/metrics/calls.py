@@ -40,6 +40,11 @@ Answered = tuple[str, dict[str, Any], float]
 
 _NO_TRACE = nullcontext()
 
+_ANSWERED_AT_ONCE = frozenset({pb.GRANTED, pb.HELD_BY_OTHER, pb.QUEUED})
+"""A Lock with one of these outcomes has not waited, unless it has `waited_ms`. Any other outcome can end a wait, as
+DONE does that of a standby host.
+"""
+
 
 class CallMetrics:
     """Counts calls by method and outcome, measures their durations, and optionally emits a trace span for each."""
@@ -48,7 +53,7 @@ class CallMetrics:
         self._spans = spans
         self._counts: defaultdict[tuple[str, int | str], int] = defaultdict(int)
         self.durations: dict[str, Histogram] = defaultdict(lambda: Histogram(SECONDS))
-        """The durations of answered calls, by method. Calls that waited for a lock are left out."""
+        """The durations of answered calls, by method. Calls that may have waited for a lock are left out."""
         self._deferred: list[tuple[float, Iterable[Answered]]] = []
         self.record_batch = self._count_answered if spans else self._deferred.append
         """Records a batch of answered stream calls, given as (end time, calls).
@@ -87,7 +92,7 @@ class CallMetrics:
         for method, fields, started in calls:
             outcome = fields.get("outcome", OK)
             self.count(method, outcome, now - started)
-            if outcome != pb.TIMED_OUT and not fields.get("waited_ms"):
+            if not _may_have_waited(method, outcome, fields.get("waited_ms", 0)):
                 self.durations[method].observe(now - started)
 
     def count(self, method: str, outcome: int | str, seconds: float = 0.0) -> None:
@@ -147,9 +152,13 @@ class CallTimer:
             has_waited = response is None
         else:
             self._calls.count(self._method, outcome, seconds)
-            has_waited = outcome == pb.TIMED_OUT or getattr(response, "waited_ms", 0) > 0
+            has_waited = _may_have_waited(self._method, outcome, getattr(response, "waited_ms", 0))
         if not has_waited:
             self._calls.durations[self._method].observe(seconds)
+
+
+def _may_have_waited(method: str, outcome: int, waited_ms: int) -> bool:
+    return method == "Lock" and (waited_ms > 0 or outcome not in _ANSWERED_AT_ONCE)
 
 
 def _name(outcome: int | str) -> str:
