@@ -206,6 +206,8 @@ class Report:
         refusals: The attempts that were turned away, for each lock and holder, starting with the most.
         outages: The times without a leader, oldest first. At most the 100 longest are listed.
         gaps: The parts of the period of which something is not known, oldest first.
+        standby_waits: The number of waits that are left out, because their hosts only stood by while another ran a
+            scheduled job.
     """
 
     since: float
@@ -224,6 +226,7 @@ class Report:
     refusals: tuple[Refusals, ...] = ()
     outages: tuple[Outage, ...] = ()
     gaps: tuple[HistoryGap, ...] = ()
+    standby_waits: int = 0
 
 
 def report(prefix: str, since: float, until: float, limit: int) -> Call[Report]:
@@ -272,6 +275,7 @@ def _report(answer: lockd_pb2.ReportResponse) -> Report:
         refusals=tuple(map(_refusals, answer.refusals)),
         outages=tuple(map(_outage, coverage.outages)),
         gaps=tuple(map(_gap, coverage.gaps)),
+        standby_waits=coverage.standby_waits,
     )
 
 

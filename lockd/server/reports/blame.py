@@ -16,7 +16,7 @@ its waiters, so it needs no replay.
 """
 
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Container, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import accumulate
@@ -153,8 +153,8 @@ class Blame:
     def __init__(self, selection: Selection, only: Span | None = None) -> None:
         """Prepares to attribute the time of all waits, or of `only` that one."""
         self._selection, self._only = selection, only
-        self.waits_of_sets: defaultdict[Claim, int] = defaultdict(int)
-        """The time, in units of 1/SCALE ms, for which each lock held up requests for several locks."""
+        self._held_up: defaultdict[Claims, Counter[Claim]] = defaultdict(Counter)
+        """For each set of locks, the time for which each of them held up its requests, in units of 1/SCALE ms."""
         self._tree_lengths: list[int] = []
         self._trees: set[str] = set()
         self._pools: dict[_PoolKey, _Pool] = {}
@@ -181,6 +181,15 @@ class Blame:
         except BaseException:
             self._break_cycles()
             raise
+
+    def divide(self, wait: Span) -> dict[Claim, int]:
+        """Divides the time of a wait among the locks that held up the requests for its set, in units of 1/SCALE ms.
+
+        Time in which nothing was in the way is divided like the rest, or equally if there is no rest. This needs run().
+        """
+        shares = +self._held_up.get(wait.claims, Counter()) or Counter(wait.claims)
+        total = shares.total()
+        return {claim: SCALE * wait.time_ms * share // total for claim, share in shares.items()}
 
     def _break_cycles(self) -> None:
         """Unlinks the queues of an unfinished replay from their pools, which the garbage collector does not track."""
@@ -361,7 +370,7 @@ class Blame:
     def _attribute(self, queue: _Queue, now_ms: int) -> int:
         """Decides where the time of a queue's waiters goes from now on, and returns a measure of the work done."""
         for claim in queue.held_up_by:
-            self.waits_of_sets[claim] += queue.weight * (now_ms - queue.booked_ms) // len(queue.held_up_by)
+            self._held_up[queue.claims][claim] += queue.weight * (now_ms - queue.booked_ms) // len(queue.held_up_by)
         if queue.flow:
             self._add_weight(queue.flow, -queue.weight, now_ms)
         for member in queue.chain:
@@ -389,7 +398,7 @@ class Blame:
             if len(chain) > 1:
                 joined = set(queue.chain[1].joins)
                 blockers = [pair for pair in queue.conflicts + queue.semaphores if pair[1] in joined]
-            queue.held_up_by = list({claim for claim, _ in blockers}) or queue.claims
+            queue.held_up_by = list({claim for claim, _ in blockers})
         return len(chain) + len(queue.claims)
 
     def _add_weight(self, flow: _Flow, weight: int, now_ms: int) -> None:

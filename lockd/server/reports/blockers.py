@@ -1,5 +1,6 @@
 """Finds the holds and earlier waiters that were in the way of one wait."""
 
+from lockd.history.records import Row
 from lockd.server.reports.blame import Blame, milliseconds
 from lockd.server.reports.coverage import coverage
 from lockd.server.reports.source import Selection, Source
@@ -9,17 +10,24 @@ from lockd_client.proto import lockd_pb2 as pb
 
 
 def blockers(source: Source, request: pb.BlockersRequest, visible: Scope, limit: int) -> Steps[pb.BlockersResponse]:
-    """Returns who was in the way of the requested wait, looking only at the `visible` locks."""
+    """Returns who was in the way of the requested wait, looking only at the `visible` locks.
+
+    The wait is found even if its host only stood by, because the history of a lock lists such waits.
+    """
+
+    def is_requested(row: Row) -> bool:
+        return row.began_ms == request.began_ms and row.owner == request.owner
+
     began_ms = min(request.began_ms, source.now_ms)
     of_name = Selection(source, Scope(name=request.name), Period(began_ms, began_ms + 1))
-    yield from of_name.load()
+    yield from of_name.load(is_requested)
     found = yield from _find(of_name, request)
     if found is None:
         return pb.BlockersResponse(coverage=coverage(of_name))
 
     # The waiters ahead can lead to any other lock, so all visible locks are read.
     selection = Selection(source, visible, Period(began_ms, max(found.ended_ms, began_ms + 1)))
-    yield from selection.load()
+    yield from selection.load(is_requested)
     wait = yield from _find(selection, request)
     if wait is None:  # The name is above the caller's prefixes, and the wait was not for a tree lock.
         return pb.BlockersResponse(coverage=coverage(of_name))

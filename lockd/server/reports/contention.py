@@ -1,5 +1,6 @@
 """Computes the contention report of a period."""
 
+from collections import Counter
 from collections.abc import Callable
 
 from msgspec import Struct
@@ -10,7 +11,7 @@ from lockd.server.reports.patterns import Contention, top_patterns
 from lockd.server.reports.refusals import add_refusals
 from lockd.server.reports.routine import Total, count_routine
 from lockd.server.reports.source import Selection
-from lockd.server.reports.spans import Span
+from lockd.server.reports.spans import Claim, Span
 from lockd.server.reports.steps import Steps, batches, smallest
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -64,16 +65,18 @@ def _sum_waits(selection: Selection, blame: Blame, totals: pb.ReportTotals) -> S
     period, waited_ms = selection.period, 0
     locks: _Locks = {}
     timeouts: list[Span] = []
+    parts_of_sets: Counter[Claim] = Counter()
     for waits in batches(selection.waits):
         for wait in waits:
-            time_ms, outage_ms = wait.time_ms, selection.downtime.between(wait.began_ms, wait.ended_ms)
-            if outage_ms:
+            time_ms = wait.time_ms
+            if outage_ms := selection.downtime.between(wait.began_ms, wait.ended_ms):
                 totals.outage_wait_ms += outage_ms
             waited_ms += time_ms
             timed_out = wait.timed_out and wait.ended_ms < period.until_ms
             if timed_out:
                 timeouts.append(wait)
-            for claim in wait.claims:
+            parts = blame.divide(wait) if len(wait.claims) > 1 else None
+            for claim in parts or wait.claims:
                 key = claim.name, claim.tree
                 lock = locks.get(key)
                 if lock is None:
@@ -81,10 +84,13 @@ def _sum_waits(selection: Selection, blame: Blame, totals: pb.ReportTotals) -> S
                 lock.waits += 1
                 lock.timeouts += timed_out
                 lock.longest_wait_ms = max(lock.longest_wait_ms, time_ms)
-                lock.waited_ms += time_ms if len(wait.claims) == 1 else outage_ms // len(wait.claims)
+                if parts:
+                    parts_of_sets[claim] += parts[claim]
+                else:
+                    lock.waited_ms += time_ms
         yield
     totals.waits, totals.waited_ms = len(selection.waits), waited_ms
-    for shares in batches(blame.waits_of_sets.items()):
+    for shares in batches(parts_of_sets.items()):
         for claim, scaled in shares:
             locks[claim.name, claim.tree].waited_ms += milliseconds(scaled)
         yield

@@ -18,7 +18,7 @@ _REASONS = {"expired": pb.GAP_EXPIRED, "missing": pb.GAP_MISSING, "dropped": pb.
 def coverage(selection: Selection) -> pb.Coverage:
     """Returns the coverage of a selection. Call it last, because counting the routine holds can add gaps."""
     start, end = selection.unix_period
-    found = pb.Coverage(from_unix_ms=start, until_unix_ms=end)
+    found = pb.Coverage(from_unix_ms=start, until_unix_ms=end, standby_waits=selection.standby_waits)
     latest: dict[pb.GapReason, pb.HistoryGap] = {}
     for since, until, reason in sorted(_gaps(selection)):
         if reason == pb.GAP_EXPIRED:

@@ -1,8 +1,10 @@
 """Arranges the spans of a period in rows, and merges those that are too short or too many to draw."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from lockd.server.reports.blame import SCALE, Blame, milliseconds
 from lockd.server.reports.refusals import RefusalGroup, causes
 from lockd.server.reports.routine import Total, list_routine
 from lockd.server.reports.source import Selection
@@ -54,7 +56,8 @@ class _Row:
     waits: list[Span] = field(default_factory=list)
     refusals: list[tuple[Refusal, Claim, list[Span]]] = field(default_factory=list)
     held_ms: int = 0
-    waited_ms: int = 0
+    waited: int = 0
+    """The time that was waited, in units of 1/SCALE ms."""
     refused: int = 0
 
 
@@ -76,7 +79,7 @@ def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]
     yield from _add_routine(response, selection, layout)
     rows = yield from _rows(selection, layout)
     response.total_rows = len(rows)
-    ranks = ((-row.waited_ms, -row.refused, -row.held_ms, label) for label, row in rows.items())
+    ranks = ((-milliseconds(row.waited), -row.refused, -row.held_ms, label) for label, row in rows.items())
     page = [label for *_, label in (yield from smallest(ranks, layout.offset + layout.limit, tuple))[layout.offset :]]
     columns = min(layout.columns, REFUSALS_MAX // max(1, sum(bool(rows[label].refused) for label in page)))
     lanes: list[tuple[pb.TimelineRow, list[Span]]] = []
@@ -87,7 +90,7 @@ def timeline(selection: Selection, layout: Layout) -> Steps[pb.TimelineResponse]
             holds=len(found.holds),
             held_ms=found.held_ms,
             waits=len(found.waits),
-            waited_ms=found.waited_ms,
+            waited_ms=milliseconds(found.waited),
             refused=found.refused,
         )
         row.refusals.extend((yield from _refusal_groups(selection, found, columns)))
@@ -154,10 +157,13 @@ def _rows(selection: Selection, layout: Layout) -> Steps[dict[str, _Row]]:
             rows[label].holds.append(hold)
             rows[label].held_ms += hold.time_ms
         yield
+    blame = Blame(selection)
+    if not layout.by_owner and (yield from _has_waits_of_sets(selection)):
+        yield from blame.run()
     for wait in selection.waits:
-        for label in _labels(wait, layout):
+        for label, waited in _parts(wait, layout, blame).items():
             rows[label].waits.append(wait)
-            rows[label].waited_ms += wait.time_ms
+            rows[label].waited += waited
         yield
     for refusal in selection.refusals:
         for label, (claim, holders) in _places(refusal, layout).items():
@@ -172,6 +178,26 @@ def _labels(span: Span, layout: Layout) -> set[str]:
     if not layout.has_owner(span.labels.owner):
         return set()
     return {span.labels.owner if layout.by_owner else claim.name for claim in span.claims if layout.has_name(claim)}
+
+
+def _has_waits_of_sets(selection: Selection) -> Steps[bool]:
+    for waits in batches(selection.waits):
+        if any(len(wait.claims) > 1 for wait in waits):
+            return True
+        yield
+    return False
+
+
+def _parts(wait: Span, layout: Layout, blame: Blame) -> Mapping[str, int]:
+    """Returns the labels of the rows that a wait belongs to, each with its part of the time, as in the report."""
+    labels = _labels(wait, layout)
+    if layout.by_owner or len(wait.claims) == 1:
+        return dict.fromkeys(labels, SCALE * wait.time_ms)
+    parts: Counter[str] = Counter()
+    for claim, waited in blame.divide(wait).items():
+        if claim.name in labels:
+            parts[claim.name] += waited
+    return parts
 
 
 def _places(refusal: Refusal, layout: Layout) -> dict[str, tuple[Claim, list[Span]]]:

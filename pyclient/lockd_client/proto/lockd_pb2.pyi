@@ -1338,7 +1338,7 @@ class ReportResponse(_message.Message):
     def __init__(self, coverage: _Optional[_Union[Coverage, _Mapping]] = ..., totals: _Optional[_Union[ReportTotals, _Mapping]] = ..., names: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., patterns: _Optional[_Iterable[_Union[Contention, _Mapping]]] = ..., holders: _Optional[_Iterable[_Union[BlockingOwner, _Mapping]]] = ..., timeouts: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., expiries: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., breaks: _Optional[_Iterable[_Union[Span, _Mapping]]] = ..., refusals: _Optional[_Iterable[_Union[Refusals, _Mapping]]] = ...) -> None: ...
 
 class Coverage(_message.Message):
-    __slots__ = ("from_unix_ms", "until_unix_ms", "complete", "complete_since_unix_ms", "kept_since_unix_ms", "staleness", "gaps", "outages", "total_outages")
+    __slots__ = ("from_unix_ms", "until_unix_ms", "complete", "complete_since_unix_ms", "kept_since_unix_ms", "staleness", "gaps", "outages", "total_outages", "standby_waits")
     FROM_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     UNTIL_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_FIELD_NUMBER: _ClassVar[int]
@@ -1348,6 +1348,7 @@ class Coverage(_message.Message):
     GAPS_FIELD_NUMBER: _ClassVar[int]
     OUTAGES_FIELD_NUMBER: _ClassVar[int]
     TOTAL_OUTAGES_FIELD_NUMBER: _ClassVar[int]
+    STANDBY_WAITS_FIELD_NUMBER: _ClassVar[int]
     from_unix_ms: int
     until_unix_ms: int
     complete: bool
@@ -1357,7 +1358,8 @@ class Coverage(_message.Message):
     gaps: _containers.RepeatedCompositeFieldContainer[HistoryGap]
     outages: _containers.RepeatedCompositeFieldContainer[Outage]
     total_outages: int
-    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., complete: _Optional[bool] = ..., complete_since_unix_ms: _Optional[int] = ..., kept_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., gaps: _Optional[_Iterable[_Union[HistoryGap, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., total_outages: _Optional[int] = ...) -> None: ...
+    standby_waits: int
+    def __init__(self, from_unix_ms: _Optional[int] = ..., until_unix_ms: _Optional[int] = ..., complete: _Optional[bool] = ..., complete_since_unix_ms: _Optional[int] = ..., kept_since_unix_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., gaps: _Optional[_Iterable[_Union[HistoryGap, _Mapping]]] = ..., outages: _Optional[_Iterable[_Union[Outage, _Mapping]]] = ..., total_outages: _Optional[int] = ..., standby_waits: _Optional[int] = ...) -> None: ...
 
 class HistoryGap(_message.Message):
     __slots__ = ("from_unix_ms", "until_unix_ms", "reason")

@@ -5,7 +5,7 @@ the story asked and was told, and share no code with the reports.
 """
 
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
 from fractions import Fraction
@@ -188,9 +188,14 @@ class Expected:
                 self._add(self.waits, Stretch(request, wants, request.asked, request.granted, "grant"))
         self.caused: dict[Stretch, Counter[Stretch]] = {wait: Counter() for wait in self.waits}
         """For each wait, the time that is attributed to each hold."""
-        self.waited: Counter[tuple[str, bool]] = Counter()
+        self._held_up: defaultdict[tuple[c.Want, ...], Counter[tuple[str, bool]]] = defaultdict(Counter)
         for moment in range(start, stop):
             self._attribute(moment)
+        self.waited: Counter[tuple[str, bool]] = Counter()
+        for wait in self.waits:
+            shares = self.held_up_by(wait)
+            for each, share in shares.items():
+                self.waited[each] += Fraction(self.time_of(wait) * share, shares.total())  # type: ignore[assignment]  # exact shares
 
     def _add(self, stretches: list[Stretch], stretch: Stretch) -> None:
         if stretch.wants and stretch.start < self.stop and stretch.stop >= self.start:
@@ -198,6 +203,10 @@ class Expected:
 
     def time_of(self, stretch: Stretch) -> int:
         return min(stretch.stop, self.stop) - max(stretch.start, self.start)
+
+    def held_up_by(self, wait: Stretch) -> Counter[tuple[str, bool]]:
+        """Returns for how long each lock held up the requests for a wait's set, or equal shares if none did."""
+        return self._held_up[wait.wants] or Counter(wait.locks)
 
     def ended(self, end: str) -> list[Stretch]:
         return [each for each in self.holds + self.waits if each.end == end and each.stop < self.stop]
@@ -213,9 +222,9 @@ class Expected:
             if len(chain) > 1:
                 wants = [want for want in wait.wants if any(_contend(want, other) for other in chain[1].wants)]
             else:
-                wants = list({want for want, _ in blockers}) or list(wait.wants)
+                wants = list({want for want, _ in blockers})
             for want in wants:
-                self.waited[want.name, _is_tree(want)] += Fraction(1, len(wants))  # type: ignore[assignment]  # the same
+                self._held_up[wait.wants][want.name, _is_tree(want)] += Fraction(1, len(wants))  # type: ignore[assignment]  # the same
 
 
 def _in_the_way(wait: Stretch, holds: list[Stretch]) -> list[tuple[c.Want, Stretch]]:

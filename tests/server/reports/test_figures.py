@@ -106,7 +106,7 @@ def test_contention_report_matches_independently_computed_figures(seed: int) -> 
         names = {(row.name, row.tree): row.waited_ms for row in found.names}
         assert dict.fromkeys(expected.waited, 0) | names == pytest.approx(expected.waited, abs=ROUNDING)
         for lock in found.names:
-            waits = [wait for wait in expected.waits if (lock.name, lock.tree) in wait.locks]
+            waits = [wait for wait in expected.waits if (lock.name, lock.tree) in expected.held_up_by(wait)]
             assert (lock.waits, lock.longest_wait_ms) == (len(waits), max(map(expected.time_of, waits)))
             assert lock.timeouts == len(set(waits) & set(expected.ended("timeout")))
         assert list(names.values()) == sorted(names.values(), reverse=True)
@@ -173,7 +173,9 @@ def test_lock_timeline_shows_or_counts_every_hold_and_wait_once(seed: int, by_ow
     found = computed(story_of(seed), *view, lambda selection: timeline(selection, layout))
 
     def labels(span: Any) -> set[str]:
-        return {span.request.owner} if by_owner else {want.name for want in span.wants}
+        if by_owner:
+            return {span.request.owner}
+        return {name for name, _ in (expected.held_up_by(span) if span in expected.caused else span.locks)}
 
     assert {row.label for row in found.rows} == set().union(*map(labels, expected.holds + expected.waits))
     for row in found.rows:
@@ -182,7 +184,10 @@ def test_lock_timeline_shows_or_counts_every_hold_and_wait_once(seed: int, by_ow
             (pb.SPAN_WAIT, expected.waits, (row.waits, row.waited_ms)),
         ):
             own = [span for span in spans if row.label in labels(span)]
-            assert figures == (len(own), sum(map(expected.time_of, own)))
+            time_ms = sum(map(expected.time_of, own))
+            share_ms = sum(part for (name, _), part in expected.waited.items() if name == row.label)
+            assert figures[0] == len(own)
+            assert figures[1] == pytest.approx(time_ms if by_owner or kind == pb.SPAN_HOLD else share_ms, abs=0.51)
             shown = Counter(
                 (span.began_ms, span.began_ms + span.duration_ms) for span in row.spans if span.kind == kind
             )
@@ -190,7 +195,7 @@ def test_lock_timeline_shows_or_counts_every_hold_and_wait_once(seed: int, by_ow
             merged = [group for group in row.merged if group.kind == kind]
             assert shown.total() + sum(group.count for group in merged) == len(own)
             shown_ms = sum(min(stop, view[2]) - max(start, view[1]) for start, stop in shown.elements())
-            assert shown_ms + sum(group.total_ms for group in merged) == figures[1]
+            assert shown_ms + sum(group.total_ms for group in merged) == time_ms
     assert found.merged_spans == sum(group.count for row in found.rows for group in row.merged)
     assert [row.waited_ms for row in found.rows] == sorted((row.waited_ms for row in found.rows), reverse=True)
 
