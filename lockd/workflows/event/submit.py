@@ -19,7 +19,7 @@ from lockd.workflows.event import ehive
 from lockd.workflows.event.lookups import Lookups, Process
 from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.portable import is_same_json
-from lockd.workflows.event.values import KIND
+from lockd.workflows.event.values import KIND, database_label, database_of
 from lockd.workflows.jobs import DatabaseDown, IdConflict, Job, Jobs, Submission, UnknownJob
 from lockd.workflows.jobs.sessions import TooLarge
 from lockd.workflows.jobs.values import Rejected
@@ -167,6 +167,8 @@ def _submission(
     found_by: Mapping[str, str],
 ) -> Submission:
     labels = {"process": process.name, "genome": event["genome"], "job": job, **found_by}
+    if database := database_of(event):
+        labels["database"] = database_label(database)
     contact = event.get("contact")
     if isinstance(contact, str) and _MAIL.fullmatch(contact) and contact.isprintable():  # notified of a failure
         labels["contact"] = contact

@@ -1,11 +1,14 @@
 """Converts stored jobs and eHive jobs to the form in which the event service's callers see them."""
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any, Final
 
+from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.databases.fingerprint import digest
 from lockd.workflows.event.ehive import JobState
 from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.portable import portable
@@ -121,6 +124,20 @@ def label_of(job: Job) -> str:
 def lock_of(process: str, genome: str) -> str:
     """Returns the name of the lock whose holder alone may run a process for a genome."""
     return f"{ALL_LOCKS}{process}:{genome}"
+
+
+def database_of(event: Mapping[str, Any]) -> Address | None:
+    """Returns the database in an event's `database_uri`, also with options that only the process understands."""
+    uri = event.get("database_uri")
+    for text in (uri, uri.rpartition("?")[0]) if isinstance(uri, str) else ():
+        with suppress(BadAddress):
+            return Address.parse(text)
+    return None
+
+
+def database_label(database: Address) -> str:
+    """Returns the label by which the jobs on a database are found. It is a hash, because a path may be too long."""
+    return digest(database.resource)
 
 
 def view_of_foreign(process: str, id: str, remote: JobState, owners: Sequence[str]) -> EventJob:

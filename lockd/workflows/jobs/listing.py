@@ -24,9 +24,24 @@ _jobs = tables.jobs
 
 
 class Containing(NamedTuple):
-    """Matches the labels that contain a text, ignoring case. That reads the label's index for all jobs."""
+    """Matches the labels that contain a text. That reads the label's index for all jobs.
+
+    Case is ignored, a space equals an underscore, and a genus may be abbreviated, as in `M. musculus`.
+    """
 
     text: str
+
+    def parts(self) -> tuple[str, str]:
+        """Returns what a label must begin with, and what the rest of it must contain."""
+        text = re.sub(r"\s+", "_", self.text)
+        if abbreviated := re.fullmatch(r"([A-Za-z])\._?([A-Za-z]{2}.*)", text):
+            return abbreviated[1], f"_{abbreviated[2]}"
+        return "", text
+
+    def matches(self, label: str) -> bool:
+        start, part = map(str.lower, self.parts())
+        label = label.lower().replace(" ", "_")
+        return label.startswith(start) and part in label.removeprefix(start)
 
 
 def newest(
@@ -54,7 +69,8 @@ def newest(
 
 def _parameter(connection: Connection, value: str | Containing) -> str:
     if isinstance(value, Containing):
-        return re.sub("[%_/]", r"/\g<0>", label_key(connection, value.text.lower()))
+        start, part = (re.sub("[%_/]", r"/\g<0>", label_key(connection, each)) for each in value.parts())
+        return f"{start}%{part}%"
     return label_key(connection, value)
 
 
@@ -83,7 +99,9 @@ def _in_state(kind: str | None, state: str | None) -> Select[Any]:
 @lru_cache
 def _with_label(name: str, *, is_part: bool) -> Select[Any]:
     labels, wanted = tables.labels.alias(), bindparam(f"label_{name}", type_=String)
-    matches = func.lower(labels.c.value).contains(wanted, escape="/") if is_part else labels.c.value == wanted
+    matches = labels.c.value == wanted
+    if is_part:  # The database converts both sides, because SQLite knows the case only of ASCII letters.
+        matches = func.lower(func.replace(labels.c.value, " ", "_")).like(func.lower(wanted), escape="/")
     return select(labels.c.job).where(labels.c.name == name, matches)
 
 

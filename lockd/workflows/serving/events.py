@@ -15,10 +15,21 @@ from lockd.serving.caller import Caller
 from lockd.serving.errors import Reason, Refused
 from lockd.serving.grpc.rpc import Send
 from lockd.workflows import event
+from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.event import checks
 from lockd.workflows.event.portable import portable
-from lockd.workflows.event.values import ALL_LOCKS, KIND, lock_of, locks_of, state_of, stored_states
+from lockd.workflows.event.values import (
+    ALL_LOCKS,
+    KIND,
+    database_label,
+    database_of,
+    lock_of,
+    locks_of,
+    state_of,
+    stored_states,
+)
 from lockd.workflows.jobs import Job
+from lockd.workflows.jobs.listing import Containing
 from lockd.workflows.serving.callers import Callers
 from lockd.workflows.serving.event_messages import from_struct, job_message, job_messages
 from lockd.workflows.serving.health import ServiceHealth
@@ -96,6 +107,7 @@ class EventService:
         states = set(map(event.State, states_of(message.states, pb.State.DESCRIPTOR)))
         page: PageBuilder[pb.Job] = PageBuilder(page_size(message.page_size))
         before = page_start(message.page_token.removeprefix(FOREIGN_PAGE))
+        labels = await self._api.run_slow(partial(_labels, message)) if message.database else _labels(message)
         if not message.genome.isprintable() or (message.process and not self._covers_process(caller, message.process)):
             return pb.ListResponse()
 
@@ -106,11 +118,9 @@ class EventService:
             return job_message(self._events.view(job)) if is_wanted(state_of(job), locks_of(job)) else None
 
         def convert(job: event.EventJob) -> pb.Job | None:
-            has_genome = message.genome in ("", (job.event or {}).get("genome"))
-            return job_message(job) if has_genome and is_wanted(job.state, job.locks) else None
+            return job_message(job) if _matches(job, labels) and is_wanted(job.state, job.locks) else None
 
         if not message.page_token.startswith(FOREIGN_PAGE):
-            labels = {name: value for name in ("process", "genome") if (value := getattr(message, name))}
             load = partial(self._api.jobs.list, kind=KIND, states=stored_states(states), labels=labels)
             before = await self._api.run(partial(page.fill, load, before, convert_stored))
             if before:
@@ -231,6 +241,34 @@ class EventService:
             if isinstance(error, event.Rejected) or error.reason is Reason.INVALID_ARGUMENT:
                 self._reject(_reportable(given), str(error))
             raise
+
+
+def _labels(message: pb.ListRequest) -> dict[str, str | Containing]:
+    """Returns the labels of the jobs that a request asks for. A database's path is resolved. Raises Refused."""
+    labels = {name: value for name in ("process", "genome") if (value := getattr(message, name))}
+    if message.genome_contains:
+        if message.genome:
+            raise Refused(Reason.INVALID_ARGUMENT, "genome_contains cannot be combined with genome")
+        labels["genome"] = Containing(message.genome_contains)
+    if message.database:
+        try:
+            labels["database"] = database_label(Address.parse(message.database, "database"))
+        except BadAddress as error:
+            raise Refused(Reason.INVALID_ARGUMENT, str(error)) from None
+    return labels
+
+
+def _matches(job: event.EventJob, labels: Mapping[str, str | Containing]) -> bool:
+    """Returns whether a job that another program created has the genome and the database in `labels`."""
+    fields = job.event or {}
+    if "database" in labels:
+        database = database_of(fields)
+        if database is None or database_label(database) != labels["database"]:
+            return False
+    genome, wanted = fields.get("genome"), labels.get("genome")
+    if isinstance(wanted, Containing):
+        return isinstance(genome, str) and wanted.matches(genome)
+    return wanted in (None, genome)
 
 
 def _reportable(given: Any) -> Mapping[str, Any]:

@@ -127,18 +127,22 @@ class GetResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("process", "genome", "states", "page_size", "page_token")
+    __slots__ = ("process", "genome", "states", "page_size", "page_token", "genome_contains", "database")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     GENOME_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
     PAGE_SIZE_FIELD_NUMBER: _ClassVar[int]
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    GENOME_CONTAINS_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
     process: str
     genome: str
     states: _containers.RepeatedScalarFieldContainer[State]
     page_size: int
     page_token: str
-    def __init__(self, process: _Optional[str] = ..., genome: _Optional[str] = ..., states: _Optional[_Iterable[_Union[State, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+    genome_contains: str
+    database: str
+    def __init__(self, process: _Optional[str] = ..., genome: _Optional[str] = ..., states: _Optional[_Iterable[_Union[State, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., genome_contains: _Optional[str] = ..., database: _Optional[str] = ...) -> None: ...
 
 class ListResponse(_message.Message):
     __slots__ = ("jobs", "next_page_token", "missing")

@@ -188,6 +188,18 @@ def test_label_is_found_by_a_part_in_any_case_and_without_wildcards(jobs: Jobs) 
         assert len(jobs.list(kind=KIND, labels={"database": listing.Containing(part)}).jobs) == count
 
 
+def test_label_is_found_by_a_species_name_as_people_write_it(jobs: Jobs) -> None:
+    names = ("mus_musculus", "Mus musculus", "mus_spretus", "balaenoptera_musculus", "Épi")
+    for name in names:
+        jobs.submit(KIND, Submission({}, labels={"genome": name}))
+    mice = {"mus_musculus", "Mus musculus"}
+    searches = dict.fromkeys(("Mus musculus", "mus_musculus", "M. musculus", "m.musc"), mice)
+    for text, expected in (searches | {"mus": set(names[:4]), "S. musculus": set(), "Épi": {"Épi"}}).items():
+        search = listing.Containing(text)
+        assert {job.labels["genome"] for job in jobs.list(kind=KIND, labels={"genome": search}).jobs} == expected
+        assert set(filter(search.matches, names)) == expected
+
+
 def test_id_matches_only_its_exact_value(jobs: Jobs) -> None:
     longest = "x" * tables.ID_MAX
     for id in ("a", longest):

@@ -45,6 +45,20 @@ def test_repeated_event_is_said_to_have_existed(run: Callable[..., None]) -> Non
     run(test)
 
 
+def test_jobs_are_found_by_a_part_of_their_genome_and_by_any_uri_of_their_database(run: Callable[..., None]) -> None:
+    async def test(service: Service) -> None:
+        for genome in ("mus_musculus", "homo_sapiens"):
+            event = {"type": "new_assembly", "genome": genome, "database_uri": f"mysql://ro@localhost/{genome}?a=b"}
+            (await service.http.post("/jobs", json=event)).raise_for_status()
+        for query in ({"genomeContains": "M. musculus"}, {"database": "mysql://127.0.0.1:3306/mus_musculus"}):
+            found = (await service.http.get("/v1/jobs", params=query)).json()["jobs"]
+            assert {job["event"]["genome"] for job in found} == {"mus_musculus"}
+        for query in ({"genomeContains": "mus", "genome": "mus"}, {"database": "mus"}):
+            assert (await service.http.get("/v1/jobs", params=query)).status_code == 400
+
+    run(test)
+
+
 def test_job_comes_with_its_newest_reports_and_a_warning_about_the_rest(run: Callable[..., None], monkeypatch) -> None:
     monkeypatch.setattr("lockd.workflows.serving.events.REPORT_BYTES", 2500)
 
