@@ -33,7 +33,7 @@ WAIT: IfRunning
 REFUSE: IfRunning
 
 class Job(_message.Message):
-    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted", "waits_for_locks", "steps", "overtaken_by")
+    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted", "waits_for_locks", "steps", "overtaken_by", "correction", "cannot_retry")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -50,6 +50,8 @@ class Job(_message.Message):
     WAITS_FOR_LOCKS_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
     OVERTAKEN_BY_FIELD_NUMBER: _ClassVar[int]
+    CORRECTION_FIELD_NUMBER: _ClassVar[int]
+    CANNOT_RETRY_FIELD_NUMBER: _ClassVar[int]
     process: str
     id: str
     task: str
@@ -66,7 +68,31 @@ class Job(_message.Message):
     waits_for_locks: _containers.RepeatedScalarFieldContainer[str]
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     overtaken_by: str
-    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., overtaken_by: _Optional[str] = ...) -> None: ...
+    correction: Correction
+    cannot_retry: str
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., overtaken_by: _Optional[str] = ..., correction: _Optional[_Union[Correction, _Mapping]] = ..., cannot_retry: _Optional[str] = ...) -> None: ...
+
+class Correction(_message.Message):
+    __slots__ = ("kind", "handover", "url")
+    class Kind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        KIND_UNSPECIFIED: _ClassVar[Correction.Kind]
+        REPLACED: _ClassVar[Correction.Kind]
+        ROLLED_BACK: _ClassVar[Correction.Kind]
+        DROPPED: _ClassVar[Correction.Kind]
+        UNKNOWN: _ClassVar[Correction.Kind]
+    KIND_UNSPECIFIED: Correction.Kind
+    REPLACED: Correction.Kind
+    ROLLED_BACK: Correction.Kind
+    DROPPED: Correction.Kind
+    UNKNOWN: Correction.Kind
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    HANDOVER_FIELD_NUMBER: _ClassVar[int]
+    URL_FIELD_NUMBER: _ClassVar[int]
+    kind: Correction.Kind
+    handover: str
+    url: str
+    def __init__(self, kind: _Optional[_Union[Correction.Kind, str]] = ..., handover: _Optional[str] = ..., url: _Optional[str] = ...) -> None: ...
 
 class Step(_message.Message):
     __slots__ = ("name", "done", "began_ms", "ended_ms")

@@ -121,7 +121,8 @@ class EventServiceServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Retry(self, request, context):
-        """Runs a failed or cancelled job again under the same id. In eHive, only the jobs that failed are reset.
+        """Runs a failed or cancelled job again under the same id. In eHive, only the jobs that failed are reset, unless the
+        event's database has changed since the run began.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
