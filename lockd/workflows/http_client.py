@@ -35,13 +35,14 @@ def send(
     credentials: ServiceCredentials,
     *,
     takes_token: bool,
+    timeout: float = RESPONSE_S,
 ) -> tuple[httpx.Response, str]:
     """Sends a request with a JSON body, and returns the response, whatever its status, and its text.
 
     `name` appears in messages, like `the datacheck service`. With `takes_token`, a 401 is answered with a token.
     Raises TryAgain if there is no answer, and Failed if the service is not trusted or the credentials cannot be used.
     """
-    request = partial(_request, f"{name} at {mask_passwords(url)}", method, url, body, credentials)
+    request = partial(_request, f"{name} at {mask_passwords(url)}", method, url, body, credentials, timeout)
     response, text = request()
     if response.status_code == httpx.codes.UNAUTHORIZED and takes_token:
         challenge = response.headers.get("WWW-Authenticate", "")
@@ -56,6 +57,7 @@ def _request(
     url: str,
     body: Mapping[str, Any] | None,
     credentials: ServiceCredentials,
+    timeout: float,
     authorization: str = "",
 ) -> tuple[httpx.Response, str]:
     # Some services require Content-Type even in a GET request.
@@ -69,7 +71,7 @@ def _request(
         with (
             waiting(Wait(service)),
             httpx.Client(
-                timeout=httpx.Timeout(RESPONSE_S, connect=CONNECT_S),
+                timeout=httpx.Timeout(timeout, connect=min(timeout, CONNECT_S)),
                 follow_redirects=method == "GET" and not authorization,
                 verify=credentials.tls_context() if url.lower().startswith("https:") else _default_tls(),
                 trust_env=not is_local(url),  # a request to this machine must not go through a proxy

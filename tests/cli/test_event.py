@@ -94,6 +94,14 @@ def test_event_list_prints_one_line_per_job_at_80_columns(service: Service, monk
 
 
 @pytest.mark.slow
+def test_event_list_suggests_the_exact_name_of_a_genome(service: Service) -> None:
+    run(service, "submit", "broken", "mus_musculus")
+    listed = run(service, "list", "--genome", "M. musculus")
+    assert listed.stdout == ""
+    assert listed.stderr == "no matching jobs; --genome takes an exact name, such as mus_musculus\n"
+
+
+@pytest.mark.slow
 def test_event_list_state_filter_accepts_the_state_names_of_database_handovers(service: Service) -> None:
     run(service, "submit", "broken", "homo_sapiens")
     for state in ("queued", "submitted"):

@@ -248,5 +248,5 @@ def test_command_waits_for_a_service_to_start_for_as_long_as_its_timeout(monkeyp
 
 def test_json_output_converts_single_messages_and_repeated_enums() -> None:
     assert as_dict(pb.GetResponse(handover=pb.Handover(token="a")))["handover"]["token"] == "a"
-    assert as_dict(pb.GetResponse()) == {"handover": None, "reports": [], "event_jobs": []}
+    assert as_dict(pb.WatchResponse()) == {"handover": None, "reports": []}
     assert as_dict(pb.ListRequest(states=[pb.FAILED]))["states"] == ["FAILED"]

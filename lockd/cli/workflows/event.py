@@ -21,7 +21,7 @@ from lockd.cli.output.text import duration, timestamp
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.client import as_dict, connected, listed, new_request_id, refuse_password
 from lockd.cli.workflows.options import listen_options, run, server_options
-from lockd.cli.workflows.output import details
+from lockd.cli.workflows.output import EVENT_STATES_SHOWN_AS, details, event_state, excerpt
 from lockd.cli.workflows.services import EVENT, Access, service_options
 from lockd.cli.workflows.stubs import EventStub
 from lockd.escape import escaped
@@ -32,10 +32,8 @@ if TYPE_CHECKING:
 SUBMIT_TIMEOUT_S = 60.0
 EXACT_MAX = 2**53
 FIELD_MIB_MAX = 4
+SUGGESTED_MAX = 5
 STATES = ("queued", "running", "waiting", "succeeded", "failed", "cancelled")
-
-_SHOWN_AS = {"submitted": "queued", "complete": "succeeded"}
-"""Maps two of the protocol's job states to the names that handovers use. `--state` accepts both names."""
 
 _HEADINGS = ("PROCESS", "ID", "STATE", "EVENT", "GENOME", "AGE", "MESSAGE")
 _FLEXIBLE = ("GENOME", "PROCESS", "MESSAGE", "EVENT")
@@ -251,6 +249,8 @@ def _details(job: pb.Job, reports: Sequence[pb.Report] = ()) -> str:
     facts = {
         "Job": escaped(f"{job.process} {job.id}"),
         "State": _state_line(job),
+        "Handover": escaped(job.correction.url or job.correction.handover),
+        "Retry": escaped(f"not possible: {job.cannot_retry}") if job.cannot_retry else "",
         "Progress": f"{job.progress_complete} of {job.progress_total}" if job.progress_total else "",
         "Event": as_json(content["event"]) if content["event"] else "",
         "Output": as_json(content["output"]) if content["output"] else "",
@@ -271,8 +271,7 @@ def _state_line(job: pb.Job) -> str:
 def _state(job: pb.Job) -> str:
     from lockd_client.proto import event_pb2 as pb
 
-    name = str(pb.State.Name(job.state)).lower()
-    return _SHOWN_AS.get(name, name)
+    return event_state(pb.State.Name(job.state))
 
 
 @event_command.command("list", short_help="List jobs, newest first.")
@@ -281,7 +280,7 @@ def _state(job: pb.Job) -> str:
 @click.option(
     "--state",
     "states",
-    type=click.Choice([*STATES, *_SHOWN_AS]),
+    type=click.Choice([*STATES, *EVENT_STATES_SHOWN_AS]),
     multiple=True,
     metavar="STATE",
     help=f"Show only jobs in this state: {', '.join(STATES)}. Repeatable.",
@@ -300,7 +299,7 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
       lockd event list
       lockd event list dump_dna --state failed
     """
-    in_protocol = {shown: name for name, shown in _SHOWN_AS.items()}
+    in_protocol = {shown: name for name, shown in EVENT_STATES_SHOWN_AS.items()}
     wanted = [in_protocol.get(state, state).upper() for state in states]
 
     def jobs_of(page: pb.ListResponse) -> Sequence[pb.Job]:
@@ -310,14 +309,21 @@ def list_command(process: str, genome: str, states: tuple[str, ...], limit: int,
 
     with connected(access, EventStub) as service:
         found = listed(partial(service.list, process=process, genome=genome, states=wanted), jobs_of, limit + 1)
+        if not found and output == "text":
+            print_stderr(f"no matching jobs{_genome_hint(service, process, genome, wanted)}")
     if output == "json":
         print_json({"jobs": list(map(as_dict, found[:limit]))})
     elif found:
         terminal.print_table(_HEADINGS, map(_row, found[:limit]), flexible=_FLEXIBLE, last_resort=_LAST_RESORT)
-    else:
-        print_stderr("no matching jobs")
     if len(found) > limit:
         note_more(limit, "jobs")
+
+
+def _genome_hint(service: EventStub, process: str, genome: str, states: Sequence[str]) -> str:
+    """Names the genomes that the user may have meant, as the end of a message, or returns an empty string."""
+    jobs = service.list(process=process, genome_contains=genome, states=states).jobs if genome else ()
+    similar = sorted(set(map(_genome, jobs)))[:SUGGESTED_MAX]
+    return f"; --genome takes an exact name, such as {' or '.join(similar)}" if similar else ""
 
 
 def _row(job: pb.Job) -> tuple[str, ...]:
@@ -327,9 +333,9 @@ def _row(job: pb.Job) -> tuple[str, ...]:
         escaped(job.id),
         _state(job),
         escaped(str(event.get("type", ""))),
-        escaped(str(event.get("genome", ""))),
+        _genome(job),
         duration(time.time() - job.created_ms / 1000) if job.created_ms else "",
-        escaped(f"waiting for {', '.join(job.waits_for)}" if job.waits_for else job.message),
+        escaped(f"waiting for {', '.join(job.waits_for)}") if job.waits_for else excerpt(job.message),
     )
 
 
@@ -344,8 +350,8 @@ def retry_command(process: str, ids: tuple[str, ...], yes: bool, follow: bool, o
     """Run failed or cancelled jobs of PROCESS again, oldest first. Their events' other jobs are not affected.
 
     A command runs again from the start. In an eHive pipeline, the jobs that failed are reset, and finished work is
-    kept. If only a follow-up event failed, only that is repeated. If one of the jobs has neither failed nor been
-    cancelled, nothing changes and the exit code is 1.
+    kept, unless a handover has changed the database since the run began. If only a follow-up event failed, only that is
+    repeated. If one of the jobs cannot be retried, nothing changes and the exit code is 1.
 
     If a newer job has already run for the same genome, a retry could replace its results with older ones. The command
     then asks for confirmation. In a script, pass --yes.
@@ -374,14 +380,23 @@ def _check_retries(jobs: Sequence[pb.Job], *, is_confirmed: bool) -> None:
     for job in jobs if len(jobs) > 1 else ():  # The service gives the reason for a single one.
         if _state(job) not in ("failed", "cancelled"):
             exits.fail(f"nothing was changed: {_name(job)} has neither failed nor been cancelled", exits.ANSWER_IS_NO)
+    for job in jobs:
+        if job.cannot_retry:
+            exits.fail(
+                f"nothing was changed: {_name(job)} cannot be retried: {escaped(job.cannot_retry)}", exits.ANSWER_IS_NO
+            )
     running_again = {job.id for job in jobs if job.steps and not job.steps[0].done}
     overtaken = [job for job in jobs if job.overtaken_by and job.overtaken_by not in running_again]
     for job in overtaken:
-        genome = escaped(str((as_dict(job)["event"] or {}).get("genome", "")))
-        print_stderr(f"{_name(job)} is older than job {escaped(job.overtaken_by)}, which has already run for {genome}.")
+        newer = escaped(job.overtaken_by)
+        print_stderr(f"{_name(job)} is older than job {newer}, which has already run for {_genome(job)}.")
     if overtaken and not is_confirmed:
         print_stderr("A retry could replace newer results with older ones.")
         terminal.confirm("Retry anyway?")
+
+
+def _genome(job: pb.Job) -> str:
+    return escaped(str((as_dict(job)["event"] or {}).get("genome", "")))
 
 
 def _name(job: pb.Job) -> str:

@@ -3,7 +3,7 @@
 import re
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from importlib import resources
@@ -23,7 +23,7 @@ from lockd.cli.params import TEXT
 from lockd.cli.workflows.client import as_dict, connected, listed, new_request_id, refuse_password, resolve_paths
 from lockd.cli.workflows.handover_bulk import SUBMIT_TIMEOUT_S, bulk_command, drop_unreadable_option
 from lockd.cli.workflows.options import listen_options, run, server_options
-from lockd.cli.workflows.output import details, message_text, report_line
+from lockd.cli.workflows.output import details, event_state, excerpt, message_text, report_line
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
 from lockd.cli.workflows.stubs import HandoverStub
 from lockd.escape import escaped
@@ -247,7 +247,7 @@ def _activity(handover: pb.Handover, reported: str) -> str:
 @output_option
 @service_options(HANDOVER)
 def get_command(id_or_database: str, follow: bool, output: str, access: Access) -> None:
-    """Show a handover: its state, what it is doing or waiting for, and its reports.
+    """Show a handover: its state, what it is doing or waiting for, its event jobs, and its reports.
 
     Pass a handover ID, or the name of a database to see its latest handover.
 
@@ -262,10 +262,36 @@ def get_command(id_or_database: str, follow: bool, output: str, access: Access) 
             _follow(service, token, output)
             return
         found = service.get(token=token)
-    if output == "json":
-        print_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))})
-        return
-    click.echo(_details(found.handover, found.reports))
+        if output == "json":
+            print_json(as_dict(found.handover) | {"reports": list(map(as_dict, found.reports))})
+        else:
+            click.echo(_details(found.handover, found.reports, _succession(found) | _event_jobs(service, token)))
+
+
+def _succession(found: pb.GetResponse) -> dict[str, str]:
+    """Returns the facts about a newer handover that has taken this one's place."""
+    newer = found.successor
+    what = f"handed over {newer.database}, which supersedes it" if newer.database else "replaced the target"
+    return {
+        "Newer": escaped(f"handover {newer.token} has since {what}") if newer.token else "",
+        "Retry": escaped(f"not possible: {found.cannot_retry}") if found.cannot_retry else "",
+    }
+
+
+def _event_jobs(service: HandoverStub, token: str) -> dict[str, str]:
+    """Returns the facts about a handover's event jobs, with one line for each job, or the reason why there are none."""
+    try:
+        found = service.list_event_jobs(token=token)
+    except exits.Failure as error:
+        return {"Jobs": f"cannot be listed: {error}"}
+
+    def line(job: pb.EventJob) -> str:
+        name = f"{job.process} {job.id}".rstrip()
+        return escaped(f"{name} ({job.type} of {job.genome})" + (f": {event_state(job.state)}" if job.state else ""))
+
+    groups = {"Overlapped": found.overlapped, "Running": found.running, "Started": found.started}
+    missing = escaped(f"may be missing here: {found.missing}") if found.missing else ""
+    return {name: "\n".join(map(line, jobs)) for name, jobs in groups.items()} | {"Jobs": missing}
 
 
 def _resolve_id(service: HandoverStub, id_or_database: str) -> str:
@@ -274,7 +300,7 @@ def _resolve_id(service: HandoverStub, id_or_database: str) -> str:
     return found[0].token if found else id_or_database
 
 
-def _details(handover: pb.Handover, reports: Sequence[pb.Report] = ()) -> str:
+def _details(handover: pb.Handover, reports: Sequence[pb.Report] = (), more: Mapping[str, str] | None = None) -> str:
     is_reported = bool(reports) and reports[-1].message == handover.message
     state = _state(handover)
     waits = f", blocked by {', '.join(handover.waits_for)}" if handover.waits_for else ""
@@ -292,7 +318,7 @@ def _details(handover: pb.Handover, reports: Sequence[pb.Report] = ()) -> str:
         "Finished": timestamp(handover.ended_ms),
         "ID": handover.token,
     }
-    return details({name: escaped(value) for name, value in facts.items()}, reports)
+    return details({name: escaped(value) for name, value in facts.items()} | dict(more or {}), reports)
 
 
 def _state(handover: pb.Handover) -> str:
@@ -347,13 +373,14 @@ def _show(found: Sequence[pb.Handover], output: str) -> None:
 
 
 def _row(handover: pb.Handover) -> tuple[str, ...]:
+    summary = handover.summary or handover.message
     return (
         escaped(handover.database),
         _state(handover).lower(),
         f"{handover.progress_complete}/{handover.progress_total}",
         duration(time.time() - handover.created_ms / 1000),
         escaped(handover.contact),
-        message_text(f"waiting for {', '.join(handover.waits_for)}" if handover.waits_for else handover.message),
+        escaped(f"waiting for {', '.join(handover.waits_for)}") if handover.waits_for else excerpt(summary),
         escaped(handover.token),
     )
 

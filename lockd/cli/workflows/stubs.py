@@ -16,6 +16,7 @@ class HandoverStub:
         self.dry_run = connection.unary("DryRun", pb.SubmitRequest, pb.DryRunResponse)
         self.get = connection.unary("Get", pb.GetRequest, pb.GetResponse)
         self.list = connection.unary("List", pb.ListRequest, pb.ListResponse)
+        self.list_event_jobs = connection.unary("ListEventJobs", pb.ListEventJobsRequest, pb.ListEventJobsResponse)
         self.retry = connection.unary("Retry", pb.RetryRequest, pb.RetryResponse)
         self.cancel = connection.unary("Cancel", pb.CancelRequest, pb.CancelResponse)
         self.delete = connection.unary("Delete", pb.DeleteRequest, pb.DeleteResponse)

@@ -8,6 +8,7 @@ replacement         keeps a handover from replacing another database than an ear
 access, servers     decide which databases may be used, under any of their names
 spec, names         interpret a stored request and the name of an Ensembl database
 order               keeps an older handover from undoing a newer one
+successors          finds the newer handover that has taken an older one's place
 required_checks     keeps a process with other settings from skipping a handover's datachecks
 check_recorder      tells the workers which datachecks the service has now
 resume, dry_run     resume a failed handover, and predict what a new one would do

@@ -1,4 +1,7 @@
-"""Says what a handover that was cancelled or deleted has done to its target."""
+"""Says what a handover that was cancelled or deleted has done to its target.
+
+It never says what the target contains now, because that may have been replaced or dropped since.
+"""
 
 from contextlib import suppress
 
@@ -17,7 +20,7 @@ def after_deletion(settings: Settings, job: Job) -> str:
     plan = Plan.of(settings, job.spec)
     target = plan.target
     if job.state is State.SUCCEEDED:
-        return f"It had succeeded, and {target} keeps its new content."
+        return f"It had succeeded, and its copy to {target} is not rolled back."
     if HandoverMemory.of(job.memory).is_loaded:
         return kept(settings, job.id, plan, "Hand the database over again")
     if job.ended:
@@ -28,8 +31,8 @@ def after_deletion(settings: Settings, job: Job) -> str:
 
 
 def kept(settings: Settings, job_id: str, plan: Plan, remedy: str) -> str:
-    """Says that the target keeps its new content, and whether that was announced. `remedy` sends the events."""
-    sentence = f"{plan.target} keeps its new content, because its metadata are loaded."
+    """Says that the copy is not rolled back, and whether it was announced. `remedy` sends the events."""
+    sentence = f"The copy to {plan.target} is not rolled back, because its metadata were loaded."
     if not (settings.events and plan.has_metadata):
         return sentence
     state = "Its events may not have been sent"

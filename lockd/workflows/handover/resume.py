@@ -3,32 +3,19 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
-from lockd.workflows.databases import Address
-from lockd.workflows.handover import order
 from lockd.workflows.handover.memory import HandoverMemory
+from lockd.workflows.handover.settings import Settings
+from lockd.workflows.handover.successors import successor_of
 from lockd.workflows.handover.workflow import steps_before_copy
-from lockd.workflows.jobs import Job, Jobs, State, WrongState, marks
+from lockd.workflows.jobs import Job, Jobs, State, WrongState
 from lockd.workflows.memory import Values
 
 
-def check_order(jobs: Jobs, job: Job) -> None:
+def check_order(settings: Settings, jobs: Jobs, job: Job) -> None:
     """Refuses a retry at once if it is bound to fail order.check_not_overtaken(). Raises WrongState."""
-    if job.damage or HandoverMemory.of(job.memory).is_loaded or job.state not in (State.FAILED, State.CANCELLED):
-        return
-    target = Address.parse(job.spec["tgt_uri"])
-    own = order.Copied.between(Address.parse(job.spec["src_uri"]), target)
-    subject = order.subject_of(target)
-    with jobs.database.reading() as connection:
-        newer = marks.newer_than(connection, job, subject)
-    for id, mark in newer:
-        theirs = order.Copied.read(mark)
-        if theirs.address == own.address:
-            if theirs.source == own.source:
-                return
-            raise WrongState(
-                f"the newer handover {id} has since replaced the target from another source, which a retry "
-                f"would undo. {order.ADVICE}"
-            )
+    successor = successor_of(settings, jobs, job) if job.state in (State.FAILED, State.CANCELLED) else None
+    if successor and successor.obstacle:
+        raise WrongState(successor.obstacle)
 
 
 def rewind(job: Job, *, recheck: bool = False, prefixes: Sequence[str] = (), request_id: str = "") -> Job:

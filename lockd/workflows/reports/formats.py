@@ -8,7 +8,7 @@ from lockd.workflows.jobs.values import Level
 from lockd.workflows.passwords import mask_passwords
 
 SUBJECT_MAX = 120
-_INTERNAL_FIELDS = ("required_checks", "removed_checks")
+_INTERNAL_FIELDS = ("required_checks", "removed_checks", "console")
 
 
 PROCESSES = {"event": "event_processing"}

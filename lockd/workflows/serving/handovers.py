@@ -1,5 +1,6 @@
 """Implements the gRPC methods of the handover service, lockd.handover.v1."""
 
+import re
 import threading
 from collections.abc import Mapping
 from dataclasses import replace
@@ -20,6 +21,7 @@ from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.handover.aftermath import after_deletion
 from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.required_checks import OwnChecks
+from lockd.workflows.handover.successors import successor_of
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
 from lockd.workflows.jobs import Backlog, Job, State, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
@@ -28,6 +30,7 @@ from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.memory import JobMemory
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.serving.callers import Callers
+from lockd.workflows.serving.event_jobs import event_jobs_of
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import (
     JobApi,
@@ -91,11 +94,26 @@ class HandoverService:
 
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
-        return pb.GetResponse(
+        found = pb.GetResponse(
             reports=await self._api.reports(KIND, job.id, RESPONSE_BYTES),
             handover=await self._api.run(partial(self._explained, job)),
             event_jobs=HandoverMemory.of(job.memory).event_jobs,
         )
+        if job.ended and (
+            successor := await self._api.run_slow(partial(successor_of, self._settings, self._api.jobs, job))
+        ):
+            found.successor.token = successor.id
+            found.successor.database = successor.assembly
+            found.cannot_retry = "" if job.state is State.SUCCEEDED else successor.obstacle
+        return found
+
+    async def ListEventJobs(self, message: pb.ListEventJobsRequest, caller: Caller) -> pb.ListEventJobsResponse:  # noqa: N802 - gRPC's name
+        job = await self._get(message.token, caller, Role.READ)
+
+        def may_see(lock: str) -> bool:
+            return self._callers.covers(caller, [lock])
+
+        return await self._api.run_slow(partial(event_jobs_of, self._settings, job, may_see))
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
@@ -124,7 +142,7 @@ class HandoverService:
             return pb.RetryResponse(handover=handover_message(job))
         prefixes = self._callers.prefixes(caller)
         rewind = partial(handover.rewind, recheck=message.recheck, prefixes=prefixes, request_id=message.request_id)
-        await self._api.run(partial(handover.check_order, self._api.jobs, job))
+        await self._api.run_slow(partial(handover.check_order, self._settings, self._api.jobs, job))
         checks = await self._api.run(lambda: OwnChecks.read(self._settings).changes_for_retry(job.spec))
         retry = partial(self._api.jobs.retry, KIND, job.id, by=caller.identity, rewind=rewind, spec_changes=checks)
         job = await self._api.run(retry)
@@ -207,9 +225,10 @@ class HandoverService:
 
     def _validate(self, given: Mapping[str, str], caller: Caller) -> Submission:
         try:
-            return handover.check(self._settings, given, self._callers.prefixes(caller))
+            found = handover.check(self._settings, given, self._callers.prefixes(caller))
         except handover.Forbidden as error:
             raise Refused(Reason.PERMISSION_DENIED, str(error)) from None
+        return replace(found, spec={**found.spec, "console": self._health.own_console})
 
     def _existing(self, given: Mapping[str, str], caller: Caller) -> Job | None:
         """Returns the handover that was submitted with this ID before, if any.
@@ -280,19 +299,30 @@ def _safe_uri(uri: Any) -> str:
         return f"{MASK}@{text.rpartition('@')[2]}" if "@" in text else text
 
 
+def _summary(message: str, source: str, target: str) -> str:
+    """Shortens a message for a list, whose other columns have the database and the state."""
+    for uri, name in ((source, "the source"), (target, "the target")):
+        if uri:
+            message = re.sub(rf"{re.escape(uri)}(?![\w-]|\.\w)", name, message)
+    return re.sub("^Handover (failed|successful): ", "", message)
+
+
 def handover_message(job: Job) -> pb.Handover:
     """Returns a job as a message, without passwords. Fields that a damaged job lacks are left empty."""
     skipped = HandoverMemory.of(job.memory).skipped_steps
     release = job.labels.get("release", "")
+    source, target = (_safe_uri(job.spec.get(name, "")) for name in ("src_uri", "tgt_uri"))
+    message = mask_passwords(job.message)
     return pb.Handover(
         token=job.id,
-        src_uri=_safe_uri(job.spec.get("src_uri", "")),
-        tgt_uri=_safe_uri(job.spec.get("tgt_uri", "")),
+        src_uri=source,
+        tgt_uri=target,
         contact=job.labels.get("contact", ""),
         comment=mask_passwords(str(job.spec.get("comment", ""))),
         state=job.state.name,
         step=job.step,
-        message=mask_passwords(job.message),
+        message=message,
+        summary=_summary(message, source, target),
         waits_for=job.waits_for,
         waits_for_locks=job.waits_for_locks,
         steps=[

@@ -121,6 +121,7 @@ class Server:
         """Opens both ports and starts serving. Raises CannotListen if one of them cannot be opened."""
         await self._health.refresh()
         await self._listeners.start(*self._listen.grpc)
+        self._health.own_console = self._listen.console_url(self.http_port)
         self._callers.start()
         self._watch = asyncio.ensure_future(self._monitor())
 

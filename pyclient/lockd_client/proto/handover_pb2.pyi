@@ -27,7 +27,7 @@ FAILED: State
 CANCELLED: State
 
 class Handover(_message.Message):
-    __slots__ = ("token", "src_uri", "tgt_uri", "contact", "comment", "state", "step", "message", "waits_for", "progress_complete", "progress_total", "created_ms", "changed_ms", "ended_ms", "database", "release", "submitted_by", "waits_for_locks", "steps")
+    __slots__ = ("token", "src_uri", "tgt_uri", "contact", "comment", "state", "step", "message", "waits_for", "progress_complete", "progress_total", "created_ms", "changed_ms", "ended_ms", "database", "release", "submitted_by", "waits_for_locks", "steps", "summary")
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     SRC_URI_FIELD_NUMBER: _ClassVar[int]
     TGT_URI_FIELD_NUMBER: _ClassVar[int]
@@ -47,6 +47,7 @@ class Handover(_message.Message):
     SUBMITTED_BY_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_LOCKS_FIELD_NUMBER: _ClassVar[int]
     STEPS_FIELD_NUMBER: _ClassVar[int]
+    SUMMARY_FIELD_NUMBER: _ClassVar[int]
     token: str
     src_uri: str
     tgt_uri: str
@@ -66,7 +67,8 @@ class Handover(_message.Message):
     submitted_by: str
     waits_for_locks: _containers.RepeatedScalarFieldContainer[str]
     steps: _containers.RepeatedCompositeFieldContainer[Step]
-    def __init__(self, token: _Optional[str] = ..., src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., state: _Optional[_Union[State, str]] = ..., step: _Optional[str] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., created_ms: _Optional[int] = ..., changed_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., database: _Optional[str] = ..., release: _Optional[int] = ..., submitted_by: _Optional[str] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ...) -> None: ...
+    summary: str
+    def __init__(self, token: _Optional[str] = ..., src_uri: _Optional[str] = ..., tgt_uri: _Optional[str] = ..., contact: _Optional[str] = ..., comment: _Optional[str] = ..., state: _Optional[_Union[State, str]] = ..., step: _Optional[str] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., created_ms: _Optional[int] = ..., changed_ms: _Optional[int] = ..., ended_ms: _Optional[int] = ..., database: _Optional[str] = ..., release: _Optional[int] = ..., submitted_by: _Optional[str] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., summary: _Optional[str] = ...) -> None: ...
 
 class Step(_message.Message):
     __slots__ = ("name", "done", "began_ms", "ended_ms", "skipped")
@@ -95,16 +97,28 @@ class Report(_message.Message):
     def __init__(self, id: _Optional[int] = ..., level: _Optional[str] = ..., message: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class EventJob(_message.Message):
-    __slots__ = ("type", "genome", "process", "url")
+    __slots__ = ("type", "genome", "process", "url", "id", "state")
     TYPE_FIELD_NUMBER: _ClassVar[int]
     GENOME_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
     type: str
     genome: str
     process: str
     url: str
-    def __init__(self, type: _Optional[str] = ..., genome: _Optional[str] = ..., process: _Optional[str] = ..., url: _Optional[str] = ...) -> None: ...
+    id: str
+    state: str
+    def __init__(self, type: _Optional[str] = ..., genome: _Optional[str] = ..., process: _Optional[str] = ..., url: _Optional[str] = ..., id: _Optional[str] = ..., state: _Optional[str] = ...) -> None: ...
+
+class Successor(_message.Message):
+    __slots__ = ("token", "database")
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
+    token: str
+    database: str
+    def __init__(self, token: _Optional[str] = ..., database: _Optional[str] = ...) -> None: ...
 
 class SubmitRequest(_message.Message):
     __slots__ = ("src_uri", "tgt_uri", "contact", "comment", "token", "drop_unreadable", "unless_submitted")
@@ -157,14 +171,36 @@ class GetRequest(_message.Message):
     def __init__(self, token: _Optional[str] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("handover", "reports", "event_jobs")
+    __slots__ = ("handover", "reports", "event_jobs", "successor", "cannot_retry")
     HANDOVER_FIELD_NUMBER: _ClassVar[int]
     REPORTS_FIELD_NUMBER: _ClassVar[int]
     EVENT_JOBS_FIELD_NUMBER: _ClassVar[int]
+    SUCCESSOR_FIELD_NUMBER: _ClassVar[int]
+    CANNOT_RETRY_FIELD_NUMBER: _ClassVar[int]
     handover: Handover
     reports: _containers.RepeatedCompositeFieldContainer[Report]
     event_jobs: _containers.RepeatedCompositeFieldContainer[EventJob]
-    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., event_jobs: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ...) -> None: ...
+    successor: Successor
+    cannot_retry: str
+    def __init__(self, handover: _Optional[_Union[Handover, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ..., event_jobs: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ..., successor: _Optional[_Union[Successor, _Mapping]] = ..., cannot_retry: _Optional[str] = ...) -> None: ...
+
+class ListEventJobsRequest(_message.Message):
+    __slots__ = ("token",)
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    token: str
+    def __init__(self, token: _Optional[str] = ...) -> None: ...
+
+class ListEventJobsResponse(_message.Message):
+    __slots__ = ("started", "overlapped", "running", "missing")
+    STARTED_FIELD_NUMBER: _ClassVar[int]
+    OVERLAPPED_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    started: _containers.RepeatedCompositeFieldContainer[EventJob]
+    overlapped: _containers.RepeatedCompositeFieldContainer[EventJob]
+    running: _containers.RepeatedCompositeFieldContainer[EventJob]
+    missing: str
+    def __init__(self, started: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ..., overlapped: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ..., running: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ..., missing: _Optional[str] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("release", "contact", "states", "page_size", "page_token", "database", "database_contains")

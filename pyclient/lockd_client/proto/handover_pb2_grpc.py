@@ -60,6 +60,11 @@ class HandoverServiceStub:
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.ListRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListResponse.FromString,
                 _registered_method=True)
+        self.ListEventJobs = channel.unary_unary(
+                '/lockd.handover.v1.HandoverService/ListEventJobs',
+                request_serializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsResponse.FromString,
+                _registered_method=True)
         self.Retry = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Retry',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.RetryRequest.SerializeToString,
@@ -116,6 +121,13 @@ class HandoverServiceServicer:
 
     def List(self, request, context):
         """Lists handovers, newest first.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListEventJobs(self, request, context):
+        """Asks the event service for the jobs that a handover has started or overlaps, with their current states.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -178,6 +190,11 @@ def add_HandoverServiceServicer_to_server(servicer, server):
                     servicer.List,
                     request_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_handover__pb2.ListResponse.SerializeToString,
+            ),
+            'ListEventJobs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListEventJobs,
+                    request_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsResponse.SerializeToString,
             ),
             'Retry': grpc.unary_unary_rpc_method_handler(
                     servicer.Retry,
@@ -315,6 +332,33 @@ class HandoverService:
             '/lockd.handover.v1.HandoverService/List',
             lockd__client_dot_proto_dot_handover__pb2.ListRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.ListResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListEventJobs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/ListEventJobs',
+            lockd__client_dot_proto_dot_handover__pb2.ListEventJobsRequest.SerializeToString,
+            lockd__client_dot_proto_dot_handover__pb2.ListEventJobsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -44,12 +44,12 @@ def test_handover_cannot_be_retried_after_a_newer_one_has_replaced_its_target_fr
     service.submit(service.source(2), "first")
     service.submit(service.source(3), "older")
     service.jobs.cancel("handover", "older")
-    check_order(service.jobs, service.job("older"))
+    check_order(service.settings, service.jobs, service.job("older"))
     service.submit(service.source(5), "newer")
     gate.opens.set()
     assert service.ended("newer").state is State.SUCCEEDED
     with pytest.raises(WrongState, match="the newer handover newer has since replaced the target"):
-        check_order(service.jobs, service.job("older"))
+        check_order(service.settings, service.jobs, service.job("older"))
 
 
 def test_one_of_two_handovers_that_target_each_others_source_fails_with_a_deadlock_error(service, monkeypatch):

@@ -305,7 +305,7 @@ def test_handover_cancelled_during_a_successful_metadata_load_keeps_the_new_targ
     run.roll_back(services.settings)
     run.die()
     assert genes(services.target) == 3
-    assert run.messages[-1] == f"{services.target} keeps its new content, because its metadata are loaded."
+    assert run.messages[-1] == f"The copy to {services.target} is not rolled back, because its metadata were loaded."
 
 
 def test_metadata_service_gets_only_text_that_it_can_read_back(services):

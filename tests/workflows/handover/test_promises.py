@@ -60,7 +60,7 @@ def staged(service):
     [
         ("copy", 1, "as it was."),
         ("swapped", 1, "as it was."),
-        ("events", 3, "keeps its new content"),
+        ("events", 3, "is not rolled back"),
     ],
 )
 def test_cancelled_handover_says_what_its_target_contains(service, place, count, outcome):
@@ -94,7 +94,7 @@ def test_unfinished_handover_restores_its_target_and_can_be_retried(service, pla
     assert work(service, "job", place, end).state is state
     assert genes(service.target) == 1
     assert staged(service) == [CORE]
-    assert not any("keeps its new content" in message for message in service.messages("job"))
+    assert not any("is not rolled back" in message for message in service.messages("job"))
     retry(service, "job")
     assert work(service, "job").state is State.SUCCEEDED
     assert genes(service.target) == 3
@@ -105,7 +105,7 @@ def test_failure_after_the_metadata_step_keeps_the_new_content_and_says_so(servi
     service.submit(service.source(3), "job")
     assert work(service, "job", "events").state is State.FAILED
     assert genes(service.target) == 3
-    assert any("keeps its new content" in message for message in service.messages("job"))
+    assert any("is not rolled back" in message for message in service.messages("job"))
 
 
 @pytest.mark.parametrize(

@@ -159,10 +159,10 @@ def test_retry_is_refused_if_a_newer_handover_has_copied_another_source(service,
     service.submit(source if is_same_source else service.source(5), "newer")
     work(service, "newer")
     if is_same_source:
-        resume.check_order(service.jobs, failed)
+        resume.check_order(service.settings, service.jobs, failed)
     else:
         with pytest.raises(WrongState, match="the newer handover newer"):
-            resume.check_order(service.jobs, failed)
+            resume.check_order(service.settings, service.jobs, failed)
     retry(service, "job")
     assert work(service, "job").state is (State.SUCCEEDED if is_same_source else State.FAILED)
     assert genes(service.target) == (3 if is_same_source else 5)

@@ -317,7 +317,7 @@ def test_deleting_a_job_that_ended_while_the_dialog_was_open_says_so_and_keeps_t
     expect(events.get_by_label("Genome")).to_have_value("late")
 
 
-def test_deleting_a_handover_that_succeeded_while_the_dialog_was_open_names_the_new_content(handovers, example):
+def test_deleting_a_handover_that_succeeded_while_the_dialog_was_open_says_that_its_copy_stays(handovers, example):
     fields = example.source("raced")
     with LockdClient(endpoints=[example.endpoint]) as client, client.lock(fields["Source database"]):
         hand_over(handovers, fields)
@@ -326,7 +326,9 @@ def test_deleting_a_handover_that_succeeded_while_the_dialog_was_open_names_the_
         press(handovers, "Delete…")
     eventually(lambda: example.handovers_of("raced")[0]["state"] == "SUCCEEDED")
     press(handovers, "Delete")
-    expect(notice(handovers)).to_contain_text(re.compile(r"It had succeeded, and \S+/staging/raced\S+ keeps its new"))
+    expect(notice(handovers)).to_contain_text(
+        re.compile(r"It had succeeded, and its copy to \S+/raced\S+ is not rolled")
+    )
 
 
 def test_handover_that_cannot_send_its_events_tells_of_a_restart_a_cancellation_and_a_deletion(
@@ -342,7 +344,7 @@ def test_handover_that_cannot_send_its_events_tells_of_a_restart_a_cancellation_
             yield page
 
     nobody = f"http://127.0.0.1:{free_port()}"
-    kept = re.compile(r"staging/unheard\S+ keeps its new content, .* No event is known to have been sent")
+    kept = re.compile(r"staging/unheard\S+ is not rolled back, .* No event is known to have been sent")
     with console() as page:
         hand_over(page, example.source("unheard"))
         expect(page.locator("#rows")).to_contain_text("Retrying events")
@@ -420,16 +422,44 @@ def test_handover_is_found_by_its_database_and_links_to_the_job_of_its_event(han
     hand_over(handovers, example.source("unwanted") | {"Source database": uri})
     expect(handovers.get_by_role("dialog")).to_have_count(0)
     search = handovers.get_by_label("Database", exact=True)
-    for text in (f"{samples.CORE}.db", uri, "Homo sapiens", f"{samples.CORE} "):
-        search.fill("homo%sapiens")
+    for text in (f"{samples.CORE}.db", uri, "Homo sapiens", "H. sapiens", f"{samples.CORE} "):
+        search.fill("H. erectus")
         expect(handovers.get_by_text("No results match this search.")).to_be_visible()
         search.fill(text)
         expect(handovers.locator("#rows th a")).to_have_text([samples.CORE])
     handovers.locator("#rows th a").click()
     expect(handovers).to_have_title(re.compile(f"^{samples.CORE}"))
+    expect(handovers.get_by_role("region", name="Jobs that its events have started")).to_contain_text("succeeded")
     events.goto(handovers.get_by_role("link", name="homo_sapiens · dump_genes").get_attribute("href"))
     expect(events.locator("#answer .badge")).to_have_text("succeeded")
     expect(events.locator("#event")).to_contain_text(f"staging/{samples.CORE}.db")
+
+
+def test_queued_job_is_found_by_its_species_and_links_to_the_job_ahead(events, example):
+    ahead = example.run("endless", "rana_temporaria", "RUNNING")
+    queued = example.run("endless", "rana_temporaria", "SUBMITTED")
+    for text in ("Rana temporaria", "rana", "R. temporaria"):
+        events.get_by_label("Genome").fill("R. arvalis")
+        expect(events.get_by_text("No results match this search.")).to_be_visible()
+        events.get_by_label("Genome").fill(text)
+        expect(events.locator("#rows tr")).to_have_count(2)
+    link = events.get_by_role("link", name=f"endless {ahead.rpartition('/')[2]}")
+    expect(link).to_be_visible()
+    events.locator("#rows th a").first.click()
+    expect(events.locator("#answer .badge")).to_have_text("queued")
+    link.click()
+    expect(events.locator("#answer .badge")).to_have_text("running")
+    for path in (queued, ahead):
+        example.events.delete(path).raise_for_status()
+
+
+def test_list_shortens_the_uris_in_a_message(events):
+    def serve_one_job(route: Route) -> None:
+        job = {"process": "dump", "id": "1", "state": "FAILED", "waitsFor": [], "waitsForLocks": [], "createdMs": "0"}
+        route.fulfill(json={"jobs": [job | {"message": "mysql://ann@staging:3306/mus_core_1_1 is gone"}]})
+
+    events.route("**/v1/jobs?*", serve_one_job)
+    expect(events.locator(".excerpt")).to_have_text("…/mus_core_1_1 is gone")
 
 
 def test_mistaken_filter_gives_a_message_and_no_old_rows(handovers, events, example):

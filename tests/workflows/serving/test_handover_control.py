@@ -172,6 +172,28 @@ def test_retrying_a_rolled_back_handover_copies_the_database_again(
     assert site.messages(token).count("Datachecks passed") == checks
 
 
+def test_old_handover_names_its_successor_and_claims_nothing_about_its_target(site: Site) -> None:
+    tokens = [site.client.submit_handover(site.spec(OLD)) for _ in range(2)]
+    site.reaches(tokens[1], State.SUCCEEDED)
+    assert site.request("GET", f"/v1/handovers/{tokens[0]}").json()["successor"] == {"token": tokens[1], "database": ""}
+    assert not site.request("GET", f"/v1/handovers/{tokens[1]}").json().get("successor")
+    newest = site.reaches(site.client.submit_handover(site.spec(NEW)), State.SUCCEEDED).id
+    assert f"handover {newest} has since handed over {NEW}" in run(site.service, "get", tokens[1]).stdout
+    deleted = site.request("DELETE", f"/v1/handovers/{tokens[1]}").json()
+    assert deleted["message"] == f"It had succeeded, and its copy to {site.target(OLD)} is not rolled back."
+
+
+def test_failed_handover_is_listed_without_its_uri_and_cannot_be_retried_once_it_is_superseded(site: Site) -> None:
+    token = site.reaches(site.client.submit_handover(site.spec(OLD, genes=0)), State.FAILED).id
+    assert " datachecks found problems in the source: Genes expects" in run(site.service, "list").stdout
+    site.reaches(site.client.submit_handover(site.spec("danio_rerio_core_100_11")), State.SUCCEEDED)
+    assert not site.request("GET", f"/v1/handovers/{token}").json()["cannotRetry"]
+    site.reaches(site.client.submit_handover(site.spec(NEW)), State.SUCCEEDED)
+    assert f"has since handed over {NEW}" in site.request("GET", f"/v1/handovers/{token}").json()["cannotRetry"]
+    with pytest.raises(Conflict, match=f"has since handed over {NEW}"):
+        site.client.retry_handover(token)
+
+
 def test_a_cancelled_handover_is_kept_and_can_be_restarted(site: Site, lockd_client: LockdClient) -> None:
     with lockd_client.lock(site.target().resource):
         token = site.client.submit_handover(site.spec())

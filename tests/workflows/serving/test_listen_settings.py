@@ -24,6 +24,25 @@ def test_workflow_service_listens_on_loopback_without_authentication_by_default(
     assert (place.tls, place.requires_tokens, place.warnings) == (None, None, ())
 
 
+@pytest.mark.parametrize(
+    ("listen", "certified", "url"),
+    [
+        ("[::1]:1", (), "http://[::1]:7/ui/"),
+        ("0.0.0.0:1", (), "http://db1:7/ui/"),
+        ("0.0.0.0:1", ("localhost", "10.0.0.1", "handover.example"), "https://handover.example:7/ui/"),
+        ("10.0.0.1:1", ("10.0.0.1", "handover.example"), "https://10.0.0.1:7/ui/"),
+        ("127.0.0.1:1", ("handover.example",), "https://127.0.0.1:7/ui/"),
+    ],
+)
+def test_url_of_the_console_has_a_host_that_browsers_can_use(tmp_path, monkeypatch, listen, certified, url):
+    monkeypatch.setattr("socket.gethostname", lambda: "db1")
+    values = {"grpc_listen": listen, "allow_insecure": True}
+    if certified:
+        cert, key = CertificateAuthority(tmp_path).node(1, *certified)
+        values |= {"tls_cert": str(cert), "tls_key": str(key)}
+    assert ListenSettings.of(values, 0).console_url(7) == url
+
+
 def test_non_loopback_listen_address_requires_tls_and_access_tokens(tmp_path: Path) -> None:
     cert, key = CertificateAuthority(tmp_path).node(1)
     files = {"tls_cert": str(cert), "tls_key": str(key)}

@@ -66,6 +66,7 @@ ACCESS = {
     "handover": {
         **COMMON,
         "DryRun": LOCK,
+        "ListEventJobs": READ,
         "POST /v1/dry-runs": LOCK,
         "POST /v1/handovers": LOCK,
         "POST /v1/handovers/{token}/retry": LOCK,
@@ -74,6 +75,7 @@ ACCESS = {
         "GET /v1/handovers": READ,
         "GET /v1/handovers/{token}": READ,
         "GET /v1/handovers/{token}/watch": READ,
+        "GET /v1/handovers/{token}/event-jobs": READ,
         "POST /handovers": LOCK,
         "DELETE /handovers/{token}": LOCK,
         "DELETE /handovers/{token}/": LOCK,

@@ -3,6 +3,7 @@
 import { ask, refusal } from "./api.js";
 import { byId, cell, choice, exactInput, h, joined, said, tableRow } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
+import { jobUrl, ownerLink } from "./job_links.js";
 import { excerpt, jobList, jobName, stateBadge, submitJob, submitted, unlessMissing, waitsFor } from "./work.js";
 
 const ROWS = 50;
@@ -11,12 +12,10 @@ const IF_RUNNING = [
   ["refuse the event", "REFUSE"],
 ];
 
-const page = ({ process, id }) => `job?${new URLSearchParams({ process, id })}`;
-
 let types = []; // They are loaded with the list, before which the form cannot be opened.
 
-async function load({ state, ...filters }, after) {
-  const query = { ...filters, states: state, pageSize: ROWS, pageToken: after };
+async function load({ state, genome, ...filters }, after) {
+  const query = { ...filters, genomeContains: genome, states: state, pageSize: ROWS, pageToken: after };
   const [found, known] = await Promise.all([unlessMissing(ask("GET", "jobs", { query })), ask("GET", "types")]);
   const { jobs = [], nextPageToken = "", missing = "" } = found ?? {}; // An unknown process has no jobs.
   types = known.types;
@@ -25,10 +24,10 @@ async function load({ state, ...filters }, after) {
 
 function line(job) {
   const details = [job.event?.type, `job ${job.id}`].filter(Boolean).join(" · ");
-  const link = h("a", { href: page(job) }, said(jobName(job)));
-  return tableRow({ key: page(job) }, [link, h("small", {}, said(details))], [
+  const link = h("a", { href: jobUrl(job) }, said(jobName(job)));
+  return tableRow({ key: jobUrl(job) }, [link, h("small", {}, said(details))], [
     cell("State", stateBadge(job.state)),
-    cell("Last message", waitsFor(job) ?? excerpt(job.message)),
+    cell("Last message", waitsFor(job, ownerLink(job)) ?? excerpt(job.message)),
     cell("Submitted", submitted(job, job.completedMs)),
   ]);
 }
@@ -53,7 +52,7 @@ function rest(text) {
 /** Says what a submission has done. */
 function outcome({ jobs, existed }) {
   if (!jobs.length) return "No process is configured for this event type.";
-  const links = joined(jobs.map((job) => h("a", { href: page(job) }, said(job.process))));
+  const links = joined(jobs.map((job) => h("a", { href: jobUrl(job) }, said(job.process))));
   if (!existed) return ["Submitted: ", links, "."];
   const what = jobs.every((job) => job.state === "COMPLETE") ? "has already run" : "had already been submitted";
   return [`This event ${what}, so nothing new was started: `, links, "."];

@@ -1,11 +1,25 @@
-// The page of one handover: its state, the locks that it is waiting for, its steps and its reports.
+// The page of one handover: its state, the locks that it is waiting for, its event jobs, its steps and its reports.
 
 import { ask } from "./api.js";
 import { blockerLink, loadBlockers } from "./blockers.js";
-import { buttonRow, byId, facts, h, put, said } from "./dom.js";
-import { may } from "./frame.js";
+import { buttonRow, byId, facts, h, hint, put, said } from "./dom.js";
+import { live, may } from "./frame.js";
+import { pageUrl } from "./links.js";
 import { reported } from "./terminal.js";
-import { action, ago, hasEnded, jobPage, progress, showJob, stateBadge, took, waitsFor } from "./work.js";
+import {
+  action,
+  ago,
+  cannotRetry,
+  hasEnded,
+  jobPage,
+  linkIfKnown,
+  progress,
+  showJob,
+  stateBadge,
+  took,
+  unlessMissing,
+  waitsFor,
+} from "./work.js";
 
 const token = new URLSearchParams(location.search).get("token") ?? "";
 
@@ -17,10 +31,10 @@ async function load() {
   return found;
 }
 
-function show({ handover, reports, eventJobs }) {
+function show({ handover, reports, successor, cannotRetry: obstacle }) {
   showJob(handover.database, handover, handover.endedMs, reports);
-  put(byId("answer"), answer(handover));
-  put(byId("todo"), may("LOCK") && buttonRow(buttons(handover)));
+  put(byId("answer"), answer(handover, successor));
+  put(byId("todo"), cannotRetry(obstacle), may("LOCK") && buttonRow(buttons(handover, obstacle)));
   put(
     byId("facts"),
     facts([
@@ -33,32 +47,69 @@ function show({ handover, reports, eventJobs }) {
       ["Submitted by", handover.submittedBy && said(handover.submittedBy)],
       ["Ended", handover.endedMs !== "0" && ago(handover.endedMs)],
       ["Duration", took(handover, handover.endedMs)],
-      ["Events", eventJobs.length > 0 && eventJobs.map(eventJob)],
       ["Handover ID", said(handover.token)],
     ]),
   );
 }
 
-function answer(handover) {
-  const { state, step } = handover;
+function answer(handover, successor) {
+  const { state, step, endedMs } = handover;
+  const when = endedMs !== "0" && [" ", ago(endedMs)]; // Its last message describes the target as it was then.
   const where = !hasEnded(state) && step ? [" Step: ", said(step), "."] : "";
   return [
-    h("p", {}, stateBadge(state), where),
+    h("p", {}, stateBadge(state), where, when),
     progress(handover),
+    successor && succession(successor),
     h("p", {}, waitsFor(handover, blockerLink) ?? reported(handover.message)),
   ];
 }
 
-function eventJob({ type, genome, process, url }) {
-  const name = said(`${genome} · ${process}`);
-  return h("div", {}, url ? h("a", { href: url }, name) : name, " (", said(type), ")");
+function succession({ token: newer, database }) {
+  const link = h("a", { href: pageUrl("handover", { token: newer }) }, "A newer handover");
+  const what = database ? ["handed over ", said(database), ", which supersedes this one"] : "replaced the target";
+  return h("p", { class: "note", key: "successor" }, link, " has since ", what, ".");
+}
+
+function showEventJobs(found) {
+  const { started = [], overlapped = [], running = [], missing = "" } = found ?? {};
+  put(
+    byId("event-jobs"),
+    jobsSection(
+      "Jobs that it has overlapped",
+      overlapped,
+      "It changed their database while they ran, so they cannot succeed. Their output may mix two versions.",
+    ),
+    jobsSection(
+      "Jobs that are running on its target",
+      running,
+      "Each of them fails if its database gets other content before it ends, unless its process ignores corrections.",
+    ),
+    jobsSection("Jobs that its events have started", started),
+    Boolean(missing) && hint("Jobs and their states may be missing here: ", said(missing)),
+  );
+}
+
+function jobsSection(title, jobs, explanation) {
+  if (!jobs.length) return null;
+  return h(
+    "section",
+    { key: title, "aria-label": title },
+    h("h2", {}, title),
+    explanation && hint(explanation),
+    h("ul", { class: "card event-jobs" }, jobs.map(eventJob)),
+  );
+}
+
+function eventJob({ type, genome, process, url, state }) {
+  const link = linkIfKnown(state === "DELETED" ? "" : url, said(`${genome} · ${process}`));
+  return h("li", {}, link, " (", said(type), ") ", state && stateBadge(state));
 }
 
 const STOPPED = "It will be stopped. Unless its metadata are already loaded, the target gets its former content back.";
 
-function buttons({ state, database, endedMs }) {
+function buttons({ state, database, endedMs }, obstacle) {
   const subject = { path, name: database, done: refresh };
-  const canRetry = ["FAILED", "CANCELLED"].includes(state) && endedMs !== "0";
+  const canRetry = ["FAILED", "CANCELLED"].includes(state) && endedMs !== "0" && !obstacle;
   return [
     canRetry && action("Retry", subject, "It resumes at the step that did not finish."),
     !hasEnded(state) && action("Cancel", subject, `${STOPPED} You can retry it later.`),
@@ -71,3 +122,6 @@ function buttons({ state, database, endedMs }) {
 }
 
 const refresh = jobPage(load, show);
+
+// These are loaded separately, so that a slow event service does not hold up the rest of the page.
+live(() => unlessMissing(ask("GET", `${path}/event-jobs`)), showEventJobs, 2000, { ticks: false });

@@ -11,8 +11,8 @@ const MAIL = "lockd.mail";
 
 const page = (token) => `handover?${new URLSearchParams({ token })}`;
 
-/** Reduces a file's name, a URI or a species such as "Homo sapiens" to the part that a database's name has. */
-const namePart = (text) => text.replace(/^.*\/|\..*$/g, "").replace(/\s+/g, "_") || text;
+/** Reduces a file's name or a URI to the database's name. The full stop of "M. musculus" begins no extension. */
+const namePart = (text) => text.replace(/^.*\/|(?<=\w\w)[.?][^/]*$/g, "") || text;
 
 async function load({ state, database, ...filters }, after) {
   const query = { ...filters, databaseContains: namePart(database), states: state, pageSize: ROWS, pageToken: after };
@@ -25,7 +25,7 @@ function line(handover) {
   const link = h("a", { href: page(handover.token) }, said(handover.database));
   return tableRow({ key: handover.token }, [link, h("small", {}, said(handover.contact))], [
     cell("State", stateBadge(handover.state), stepOf(handover)),
-    cell("Last message", waitsFor(handover, blockerLink) ?? excerpt(handover.message)),
+    cell("Last message", waitsFor(handover, blockerLink) ?? excerpt(handover.summary)),
     cell("Submitted", submitted(handover, handover.endedMs)),
   ]);
 }

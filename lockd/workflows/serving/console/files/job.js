@@ -3,8 +3,22 @@
 import { ask } from "./api.js";
 import { buttonRow, byId, facts, h, hint, put, said } from "./dom.js";
 import { may } from "./frame.js";
+import { jobLink, ownerLink } from "./job_links.js";
 import { printed, reported } from "./terminal.js";
-import { action, ago, hasEnded, jobName, jobPage, progress, showJob, stateBadge, took, waitsFor } from "./work.js";
+import {
+  action,
+  ago,
+  cannotRetry,
+  hasEnded,
+  jobName,
+  jobPage,
+  linkIfKnown,
+  progress,
+  showJob,
+  stateBadge,
+  took,
+  waitsFor,
+} from "./work.js";
 
 const STREAMS = { stderr: "Standard error", stdout: "Standard output" };
 const NEARLY_ALL_KEPT_BYTES = 60 * 1024; // Masking passwords can shorten the 64 KiB that a worker keeps.
@@ -18,9 +32,9 @@ const load = () => ask("GET", path);
 function show({ job, reports }) {
   showJob(jobName(job), job, job.completedMs, reports);
   const { streams, exitStatus, rest } = splitOutput(job.output);
-  const news = waitsFor(job) ?? reported(job.message);
-  put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), h("p", {}, news));
-  put(byId("todo"), may("LOCK") && buttonRow(buttons(job)));
+  const news = waitsFor(job, ownerLink(job)) ?? reported(job.message);
+  put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), correction(job), h("p", {}, news));
+  put(byId("todo"), cannotRetry(job.cannotRetry), may("LOCK") && buttonRow(buttons(job)));
   const ended = job.completedMs !== "0" && ago(job.completedMs);
   const omitted = job.omitted.length > 0 && job.omitted.join(", ");
   put(
@@ -42,6 +56,21 @@ function show({ job, reports }) {
     byId(`${part}-part`).hidden = !value;
     put(byId(part), value ? printed(JSON.stringify(value, null, 2)) : []);
   }
+}
+
+const CORRECTIONS = {
+  REPLACED: "Its database was replaced during this run",
+  ROLLED_BACK: "Its database was replaced and then restored during this run",
+  DROPPED: "Its database was dropped during this run",
+  UNKNOWN: "Its database may have changed during this run",
+};
+
+/** Says what a handover has done to the job's database, and links to that handover. */
+function correction(job) {
+  if (!job.correction) return null;
+  const { kind, handover, url } = job.correction;
+  const by = Boolean(handover) && [", by ", linkIfKnown(url, ["handover ", said(handover)])];
+  return h("p", { class: "note", key: "correction" }, h("strong", {}, CORRECTIONS[kind] ?? CORRECTIONS.UNKNOWN), by, ".");
 }
 
 /** Separates what a command has printed from any other output, such as a pipeline's, which is shown as JSON. */
@@ -66,7 +95,7 @@ function stream(title, text, hasExited) {
 
 /** Returns the warning that a retry would run after a newer job. */
 const overtaken = (newer) => [
-  h("strong", {}, "The newer job ", said(`${process} ${newer}`), " has already run for this genome."),
+  h("strong", {}, "The newer job ", jobLink({ process, id: newer }), " has already run for this genome."),
   " A retry could replace its results with older ones. ",
 ];
 
@@ -76,10 +105,13 @@ function buttons(job) {
   const isOurs = task !== ""; // A job that another program created in eHive can only be deleted.
   return [
     isOurs &&
+      !job.cannotRetry &&
       ["FAILED", "CANCELLED"].includes(state) &&
       action("Retry", { ...subject, body: { outOfOrder: Boolean(overtakenBy) } }, [
         overtakenBy && overtaken(overtakenBy),
-        "A command runs again from the start. In eHive, the jobs that failed are reset.",
+        job.correction
+          ? "The whole process runs again from the start, on the database as it is now."
+          : "A command runs again from the start. In eHive, the jobs that failed are reset.",
       ]),
     isOurs &&
       !hasEnded(state) &&

@@ -2,7 +2,7 @@
 
 import { Problem, ask } from "./api.js";
 import { badge, tally, toneOf } from "./badges.js";
-import { byId, cell, gaugeOf, h, joined, put, said, showItems, showTable, tableRow } from "./dom.js";
+import { byId, cell, gaugeOf, h, hint, joined, put, said, showItems, showTable, tableRow } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
@@ -49,8 +49,15 @@ export function waitsFor({ waitsFor: owners, waitsForLocks: locks }, showOwner =
   return ["Waiting for ", joined(locks.map(lockLink)), blocked, joined(owners.map((owner) => showOwner(owner)))];
 }
 
-/** Returns the first lines of a message for a row of a list. The job's own page has all of it. */
-export const excerpt = (message) => message && h("div", { class: "excerpt" }, reported(message));
+/** Returns the first lines of a message for a row of a list, with short URIs. The job's own page has all of it. */
+export const excerpt = (message) =>
+  message && h("div", { class: "excerpt" }, reported(message.replace(/\b(mysql|sqlite):\/\/\S*\/(?=\w)/g, "…/")));
+
+/** Returns a link to a page of the other service, or only its text if no web address is known. */
+export const linkIfKnown = (url, text) => (/^https?:\/\//.test(url) ? h("a", { href: url }, text) : text);
+
+/** Returns the reason why a job cannot be retried, which takes the place of the button. */
+export const cannotRetry = (reason) => Boolean(reason) && hint("It cannot be retried: ", reported(reason));
 
 export function progress(job) {
   const { progressComplete: done, progressTotal: all } = job;

@@ -1,0 +1,93 @@
+"""Tests what a handover says about the jobs in the event service. Neither service has workers."""
+
+from dataclasses import replace
+
+import httpx
+import pytest
+
+from lockd.workflows import handover
+from lockd.workflows.jobs import State
+from lockd.workflows.jobs.store import update_job
+from lockd.workflows.serving.event_jobs import event_jobs_of
+from lockd.workflows.serving.main import event_service, handover_service
+from tests.cli.handovers import run
+from tests.support.ports import free_port
+from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
+from tests.workflows.handover import samples
+from tests.workflows.serving.service import started
+
+pytestmark = pytest.mark.slow
+
+
+class Site:
+    """An event service, and a queued handover `h` that sends its events there."""
+
+    def __init__(self, folder, service):
+        self.folder, self.jobs = folder, service.jobs
+        self.url = f"http://127.0.0.1:{service.server.http_port}"
+        self.settings = handover.Settings.of({"staging_uri": f"sqlite:///{folder}/", "event_uri": self.url}, folder)
+        source = samples.sqlite(folder / "source" / f"{samples.CORE}.db")
+        given = {"src_uri": source.uri, "contact": "ann@example.org", "comment": "new", "token": "h"}
+        self.target = self.jobs.submit("handover", handover.check(self.settings, given)).spec["tgt_uri"]
+
+    def add_job(self, genome, database, *, is_running=False):
+        """Submits an event, and returns what a handover would remember of its job."""
+        event = {"type": "broken", "genome": genome, "database_uri": database}
+        (job,) = httpx.post(f"{self.url}/jobs", json=event, trust_env=False).json()["processes"]
+        if is_running:
+            self.change("event", job["task"], state=State.RUNNING, memory={"state": "RUNNING"})
+        return {"type": "broken", "genome": genome, "process": job["process"], "url": f"{self.url}/{job['page']}"}
+
+    def change(self, kind, id, **values):
+        number = self.jobs.get(kind, id).number
+        with self.jobs.database.writing() as connection:
+            update_job(connection, number, **values)
+
+    def found(self, may_see=lambda _lock: True):
+        return event_jobs_of(self.settings, self.jobs.get("handover", "h"), may_see)
+
+
+@pytest.fixture
+def site(tmp_path, events):  # noqa: F811
+    with started(tmp_path, kind="event", make=event_service(events)) as service:
+        yield Site(tmp_path, service)
+
+
+def test_started_jobs_have_their_states_also_if_they_are_unlisted_or_deleted(site):
+    listed, unlisted = site.add_job("newt", site.target, is_running=True), site.add_job("toad", "")
+    deleted = listed | {"url": f"{site.url}/ui/job?process=fail&id=gone"}
+    elsewhere = listed | {"url": "http://former.example/ui/job?process=fail&id=gone"}
+    site.change("handover", "h", memory={"event_jobs": [listed, unlisted, deleted, elsewhere, listed | {"url": ""}]})
+    assert [job.state for job in site.found().started] == ["RUNNING", "SUBMITTED", "DELETED", "", ""]
+
+
+def test_jobs_that_run_on_the_target_are_named_until_it_is_replaced(site):
+    running = site.add_job("newt", site.target, is_running=True)
+    site.add_job("toad", site.target)
+    site.add_job("frog", "sqlite:////other.db", is_running=True)
+    assert [job.url for job in site.found().running] == [running["url"]]
+    site.change("handover", "h", memory={"loaded": True})
+    assert not site.found().running
+
+
+def test_jobs_outside_of_the_callers_prefixes_get_no_state_and_are_not_named(site):
+    both = [site.add_job(genome, site.target, is_running=True) for genome in ("newt", "toad")]
+    site.change("handover", "h", memory={"event_jobs": both})
+    found = site.found(lambda lock: lock == "event:fail:newt")
+    assert [job.genome for job in found.running] == ["newt"]
+    assert [job.state for job in found.started] == ["RUNNING", ""]
+
+
+def test_started_jobs_are_named_without_states_while_the_event_service_is_down(site):
+    site.change("handover", "h", memory={"event_jobs": [site.add_job("newt", site.target)]})
+    site.settings = replace(site.settings, events=f"http://ann:S3cret@127.0.0.1:{free_port()}")
+    found = site.found()
+    assert [(job.genome, job.state) for job in found.started] == [("newt", "")]
+    assert "does not answer" in found.missing
+    assert "S3cret" not in found.missing
+
+
+def test_command_line_shows_a_handovers_jobs_with_their_states(site):
+    site.change("handover", "h", memory={"event_jobs": [site.add_job("newt", site.target)]})
+    with started(site.folder, make=handover_service(site.settings)) as service:
+        assert "(broken of newt): queued\n" in run(service, "get", "h").stdout
