@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Iterable
 from typing import Any
 
-from sqlalchemy import BigInteger, Table, case, cast, func, select
+from sqlalchemy import BigInteger, String, Table, case, cast, func, literal_column, select
 from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.engine import Connection
 
@@ -17,6 +17,16 @@ from lockd_client.fence.values import NAME_BYTES_MAX, SLOT_MAX, mark_key
 
 PROBED_SLOTS = 64
 """The number of slots for which an exclusive check in PostgreSQL looks for rows that its snapshot hides."""
+
+_NOTICE_DISCONNECT = literal_column(
+    "CASE WHEN current_setting('client_connection_check_interval', true) = '0' AND strpos(version(), 'linux') > 0 "
+    "THEN set_config('client_connection_check_interval', '1s', true) END",
+    String,
+)
+"""Makes PostgreSQL end this transaction if its client disconnects during a query, which would keep the rows locked.
+
+The setting exists from version 14, and some systems other than Linux reject it. A value that the user has set stays.
+"""
 
 
 def _slot_ranges(name: str) -> list[tuple[str, str]]:
@@ -131,7 +141,7 @@ class PostgresqlRows(Rows):
         """Takes the advisory lock until the transaction ends. Returns whether the transaction keeps one snapshot."""
         digest = hashlib.sha256(f"{self._table.name}\t{self._name}".encode()).digest()
         number = cast(int.from_bytes(digest[:8], "big", signed=True), BigInteger)
-        query = select(func.current_setting("transaction_isolation"), function(number))
+        query = select(func.current_setting("transaction_isolation"), _NOTICE_DISCONNECT, function(number))
         return self._connection.scalar(query) in ("repeatable read", "serializable")
 
     def _fail_if_hidden(self, keys: Iterable[str]) -> None:

@@ -8,7 +8,8 @@
             connection.execute(...)
 
 The check and the writes are one transaction. Until it ends, other transactions that check the same name wait, and then
-see the higher token. A transaction that is rolled back leaves neither a mark nor any writes.
+see the higher token. A transaction that is rolled back leaves neither a mark nor any writes. PostgreSQL 14 or later on
+Linux also rolls it back within a second if its program is stopped during a query.
 
 Check first, because anything that the transaction read earlier may predate the writes of a holder with a lower token.
 At REPEATABLE READ or SERIALIZABLE, the database may abort one of two transactions that meet here, which must then be

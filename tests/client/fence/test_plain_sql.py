@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 
@@ -19,13 +20,14 @@ from sqlalchemy.pool import NullPool
 
 from lockd_client.fence import StaleToken
 from tests.client.fence.resources import FENCE, wait_until_one_waits
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import blocks, section
 
 SECTION = ("locks/fencing.md", "In a database")
 STANDARD, MYSQL = (re.findall(r"\w[^;]*;", block) for block in blocks(*SECTION, "sql"))
 SCRIPTS = dict(zip(("postgresql", "mysql", "sqlite"), blocks(*SECTION, "sh"), strict=True))
 HIGHEST = 2**53 - 1
+LONG_QUERY = "SELECT pg_sleep(3600)"
 
 REJECTED = (DBAPIError, StaleToken)
 STALE_ERROR = "token is stale|violates not-null|NOT NULL constraint failed|BIGINT UNSIGNED value is out of range"
@@ -94,6 +96,8 @@ def mysql57(mysql_server: ModuleType) -> Iterator[str]:
 
 def statements(engine: Engine) -> list[str]:
     """Returns the page's CREATE TABLE for a database, followed by the statements of its transaction."""
+    if engine.name == "sqlite":
+        return [statement for statement in STANDARD if not statement.startswith("SET LOCAL")]
     return MYSQL if engine.name == "mysql" else STANDARD
 
 
@@ -213,6 +217,50 @@ def test_idle_timeout_rolls_back_a_frozen_holder_and_admits_the_next(engine, row
     assert not is_shipped(engine)
 
 
+def assert_disconnect_during_a_query_admits_the_next(engine: Engine, disconnect: Callable[[], object]) -> None:
+    """Waits until a holder is in LONG_QUERY, disconnects it, and expects the next holder to get through the fence."""
+
+    def is_in_query() -> bool:
+        with engine.connect() as connection:
+            return bool(connection.exec_driver_sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep'").all())
+
+    try:
+        eventually(is_in_query)
+        disconnect()
+        with engine.begin() as connection:
+            connection.exec_driver_sql(f"SET LOCAL lock_timeout = '{TIMEOUT_S}s'")
+            FENCE.check(connection, "orders", HIGHEST)
+    finally:
+        execute(engine, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
+
+
+def pages_transaction(connection: Connection, name: str, token: int) -> None:
+    for statement in STANDARD[2:-1]:
+        connection.exec_driver_sql(statement.replace("(%s, %s)", f"('{name}', {token})"))
+
+
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("check", [pages_transaction, FENCE.check, partial(FENCE.check, slot=0)])
+def test_holder_that_disconnects_during_a_long_query_admits_the_next(engine, check):
+    with engine.connect() as stopped:
+        check(stopped, "orders", 7)
+        stopped.connection.driver_connection.pgconn.send_query(LONG_QUERY.encode())
+        assert_disconnect_during_a_query_admits_the_next(engine, stopped.invalidate)
+    assert not is_shipped(engine)
+
+
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+def test_sql_fence_keeps_the_users_connection_check_and_leaves_none_behind(engine):
+    show = "SHOW client_connection_check_interval"
+    with engine.connect() as connection:
+        FENCE.check(connection, "orders", 7)
+        connection.commit()
+        assert connection.exec_driver_sql(show).scalar() == "0"
+        connection.exec_driver_sql("SET client_connection_check_interval = '7s'")
+        FENCE.check(connection, "orders", 7)
+        assert connection.exec_driver_sql(show).scalar() == "7s"
+
+
 @both_directions
 @pytest.mark.parametrize("database", ["postgresql", "mariadb"], indirect=True)
 def test_concurrent_transaction_waits_for_the_commit_and_then_sees_its_token(engine, first, second):
@@ -257,13 +305,30 @@ def assert_only_the_latest_holder_ships(engine: Engine, command: list[str], erro
 @pytest.mark.slow
 @pytest.mark.parametrize("database", ["sqlite", "postgresql", "mariadb", "mysql8"], indirect=True)
 def test_django_example_writes_only_with_the_latest_token(engine, lockd_server):
+    command = django_example(engine)
+    assert_only_the_latest_holder_ships(engine, command, "django.db.utils.IntegrityError")
+
+
+def django_example(engine: Engine, last_line: str = "") -> list[str]:
     url = engine.url
     backend = "sqlite3" if engine.name == "sqlite" else engine.name
     host = url.query.get("host") or url.query.get("unix_socket")
     settings = {"ENGINE": f"django.db.backends.{backend}", "NAME": url.database, "USER": url.username, "HOST": host}
-    program = DJANGO_PROJECT + blocks(*SECTION, "python")[0]
-    command = [sys.executable, "-c", program, json.dumps(settings), insert_for(engine)]
-    assert_only_the_latest_holder_ships(engine, command, "django.db.utils.IntegrityError")
+    program = DJANGO_PROJECT + blocks(*SECTION, "python")[0] + last_line
+    return [sys.executable, "-c", program, json.dumps(settings), insert_for(engine)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("example", ["Django", "shell"])
+def test_example_that_is_killed_during_a_long_query_admits_the_next_holder(engine, script, lockd_server, example):
+    commands = {
+        "Django": django_example(engine, f"\n    cursor.execute('{LONG_QUERY}')"),
+        "shell": ["sh", "-c", "LOCKD_FENCE=7; exec " + script.replace("COMMIT", LONG_QUERY)],
+    }
+    with subprocess.Popen(commands[example], stdout=subprocess.DEVNULL) as holder:
+        assert_disconnect_during_a_query_admits_the_next(engine, holder.kill)
+    assert not is_shipped(engine)
 
 
 @pytest.fixture
