@@ -29,6 +29,9 @@ def refuse_passwords(command: c.Command, state: State) -> None:
         hold = state.holds.get(command.token)
         if hold or command.token > state.scalars.last_token:  # Otherwise the hold has ended, and nothing is added.
             _refuse_in_wants(command.wants, held=hold.wants if hold else ())
+    elif type(command) is c.DeclareJobs:
+        for index, job in enumerate(command.jobs):
+            _refuse_in(f"jobs[{index}].name", job.name)
     elif type(command) is c.Register or (type(command) is c.SetSize and command.size):
         _refuse_in("name", command.name)
 

@@ -28,6 +28,7 @@ from lockd.machine.attempts import overlapping_wants
 from lockd.machine.commands import Role
 from lockd.machine.constants import (
     DAY_MS,
+    DECLARATIONS_MAX,
     LOCK_DELAY_MAX_MS,
     NAMES_PER_REQUEST_MAX,
     RUN_KEEP_MAX_MS,
@@ -40,7 +41,7 @@ from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
 from lockd.machine.validation import is_period
-from lockd.machine.versions import INTERVENTIONS
+from lockd.machine.versions import DECLARATIONS, INTERVENTIONS
 from lockd.machine.wants import TREE_MODES
 
 AGENT_BYTES_MAX = 128
@@ -195,7 +196,23 @@ def check_forget_run(command: c.ForgetRun, limits: Limits) -> None:
     else:
         check_name(command.name, limits)
     check_text("key", command.key, RUN_KEY_BYTES_MAX)
+    check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
     check_request(command.request)
+
+
+def check_declare_jobs(command: c.DeclareJobs, limits: Limits) -> None:
+    if len(command.jobs) > DECLARATIONS_MAX:
+        raise invalid("jobs", f"has {len(command.jobs)} jobs; the limit is {DECLARATIONS_MAX}")
+    for index, job in enumerate(command.jobs):
+        at = f"jobs[{index}]."
+        check_name(job.name, limits, f"{at}name")
+        for field in ("schedule", "due_unix_ms", "gap_ms"):
+            if not getattr(job, field):
+                raise invalid(f"{at}{field}", "is missing")
+        check_text(f"{at}schedule", job.schedule, SCHEDULE_BYTES_MAX)
+        check_at_most(f"{at}due_unix_ms", job.due_unix_ms, UNIX_MAX_MS)
+        for field in ("due_in_ms", "gap_ms", "allowance_ms"):
+            check_at_most(f"{at}{field}", getattr(job, field), RUN_KEEP_MAX_MS)
 
 
 def check_cancel_run(command: c.CancelRun, limits: Limits) -> None:
@@ -422,7 +439,8 @@ def _audit_forget_run(command: c.ForgetRun, outcome: object) -> AuditEntry:
     if outcome.run is None:
         fields["outcome"] = "not found"
     elif not outcome.forgotten:
-        fields |= {"outcome": "refused", "why": "it is held" if outcome.run.is_held else "another identity ran it"}
+        why = "it was cancelled" if command.key and outcome.run.cancelled else "another identity ran it"
+        fields |= {"outcome": "refused", "why": "it is held" if outcome.run.is_held else why}
     return AuditEntry(event, outcome.forgotten, fields)
 
 
@@ -623,6 +641,12 @@ RULES: Mapping[type, Rule] = {
     ),
     c.CancelRun: _INTERVENING(check=check_cancel_run, audit=_audit_cancel_run),
     c.SetPause: _INTERVENING(check=check_set_pause, audit=_audit_set_pause),
+    c.DeclareJobs: Rule(
+        check=check_declare_jobs,
+        role=Role.LOCK,
+        names=lambda command, _state: [job.name for job in command.jobs],
+        version=DECLARATIONS,
+    ),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: _READING(check=check_list_registered, names=_of_entry),

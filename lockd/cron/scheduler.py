@@ -13,6 +13,7 @@ from pathlib import Path
 from lockd.cron import host
 from lockd.cron.connection import describe_error, known_jobs
 from lockd.cron.crontab import Crontab, CrontabJob
+from lockd.cron.declaring import Declarer
 from lockd.cron.log import STDOUT, ClientWarnings
 from lockd.cron.timetable import Due, Note, Timetable
 from lockd.cron.turn import Services, Turn
@@ -45,6 +46,7 @@ class Scheduler:
         self._services = services
         self._log = services.log
         self._timetable = Timetable(catch_up)
+        self._declarer = Declarer(self._timetable, services.connection, services.log)
         self._turns: set[Turn] = set()
         self._stops = 0  # The number of times that the scheduler was told to stop.
         self._stopping = asyncio.Event()
@@ -65,6 +67,7 @@ class Scheduler:
                     await asyncio.wait_for(self._stopping.wait(), pause)
             if self._catching_up:
                 self._catching_up.cancel()
+            self._declarer.stop()
             if self._turns:
                 await asyncio.wait([turn.task for turn in self._turns])
             self._log.say("stopped")
@@ -98,6 +101,7 @@ class Scheduler:
         self._carry_out(self._timetable.advance(unix_time(), has_new_zone=self._zone != before))
         if self._timetable.undecided and (self._catching_up is None or self._catching_up.done()):
             self._catching_up = asyncio.create_task(self._catch_up())
+        self._declarer.poll()
 
     def _carry_out(self, decisions: Iterable[Due | Note]) -> None:
         for each in decisions:
@@ -113,6 +117,7 @@ class Scheduler:
         turn = Turn(due, self._services, extra_run=extra_run)
         self._turns.add(turn)
         turn.task.add_done_callback(lambda _: self._turns.remove(turn))
+        turn.task.add_done_callback(lambda _: self._timetable.note_end(due.job))
         return turn
 
     def _stop(self, number: int) -> None:
@@ -207,3 +212,4 @@ class Scheduler:
             self._log.say("connected to the cluster")
         self._has_reached_cluster = True
         self._carry_out(self._timetable.catch_up(names, known, unix_time()))
+        self._declarer.poll()

@@ -10,13 +10,14 @@ from lockd.wording import duration
 from lockd_client import PeriodicJob, RunRecord
 from lockd_client._schedules.cron import Occurrence
 from lockd_client._schedules.other_schedules import differs, label_in
+from lockd_client._schedules.run_spec import shortened
 
 ON_TIME_S = 60
 """A run that is at most this late is started even if catching up is turned off."""
 
 
 class Due(NamedTuple):
-    """Names a run that must start now."""
+    """Names one scheduled run of a job."""
 
     job: CrontabJob
     time: Occurrence
@@ -36,6 +37,7 @@ class _Entry:
     earlier: Occurrence | None
     """The last scheduled time before the job was loaded. It is cleared once `catch_up()` has dealt with it."""
     started: Occurrence | None = None
+    is_declared: bool = False
 
 
 class Timetable:
@@ -66,11 +68,31 @@ class Timetable:
         for job in jobs:
             entry, schedule = before.get(job.name), job.schedule
             if entry and (entry.job.schedule.fields, entry.job.schedule.zone) == (schedule.fields, schedule.zone):
+                entry.is_declared &= _declared_part(entry.job) == _declared_part(job)
                 entry.job = job
             else:
                 entry = _Entry(job, schedule.next(int(now)), earlier=schedule.latest(int(now)))
                 yield Note(job, f"next due at {entry.next.key} ({schedule.label})")
             self._entries[job.name] = entry
+
+    def take_undeclared(self) -> list[Due]:
+        """Returns the next run of each job that the cluster must be told about, and counts that as done.
+
+        A job first awaits `catch_up()`, which needs to see what the cluster knew before.
+        """
+        entries = [entry for entry in self._entries.values() if not (entry.is_declared or entry.earlier)]
+        for entry in entries:
+            entry.is_declared = True
+        return [Due(entry.job, entry.next) for entry in entries]
+
+    def declare_again(self, names: Iterable[str]) -> None:
+        for entry in filter(None, map(self._entries.get, names)):
+            entry.is_declared = False
+
+    def note_end(self, job: CrontabJob) -> None:
+        """Declares a job again if it was edited during a turn, whose request gave the cluster the old schedule."""
+        if (entry := self._entries.get(job.name)) and _declared_part(entry.job) != _declared_part(job):
+            entry.is_declared = False
 
     def advance(self, now: float, *, has_new_zone: bool = False) -> Iterator[Due | Note]:
         """Yields the runs that have become due since the last call, and a note for those that are too old."""
@@ -111,13 +133,19 @@ class Timetable:
                 yield Note(job, f"{time.key} is not caught up on, because the cluster has never seen this job")
             return
         last, success = known.last_attempt, known.last_success
+        has_run, is_same_schedule = last.attempts > 0, known.schedule == shortened(job.schedule.label)
+        if not has_run and not (is_same_schedule and known.due_at and known.due_at <= time.moment):
+            if is_recent:
+                yield Note(job, f"{time.key} is not caught up on, because the job was not expected to run then")
+            return
+        is_edited = has_run and differs(job.schedule, last)
         if success and _settles(success, job, time):
             return
         # After an edit, the last attempt stands for the nearest time of the new schedule.
-        if differs(job.schedule, last) and last.began > (job.schedule.latest(time.moment - 1).moment + time.moment) / 2:
+        if is_edited and last.began > (job.schedule.latest(time.moment - 1).moment + time.moment) / 2:
             yield Note(job, f"{time.key} is not caught up on, because the job has just run as {label_in(last)!r}")
             return
-        if known.due_at and known.due_at < time.moment and not differs(job.schedule, last):
+        if known.due_at and known.due_at < time.moment and not is_edited:
             yield Note(job, f"no host ran {_span(job, job.schedule.latest(round(known.due_at)), time)}")
         is_running = last.key == time.key and last.running  # If that attempt fails, this host must take over.
         if not is_running and (pause := known.pause) and pause.since <= time.moment < (pause.until or 0):
@@ -128,6 +156,10 @@ class Timetable:
         elif entry.started != time:
             age, what = duration(now - time.moment), "has not succeeded" if last.key == time.key else "was missed"
             yield Note(job, f"{time.key} is not caught up on, because it is {age} old. It {what}")
+
+
+def _declared_part(job: CrontabJob) -> tuple[str, float | None]:
+    return job.schedule.label, job.options.overdue_after
 
 
 def _settles(success: RunRecord, job: CrontabJob, time: Occurrence) -> bool:

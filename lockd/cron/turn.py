@@ -16,13 +16,14 @@ from lockd.cron.job_run import JobRun, describe_exit
 from lockd.cron.log import Log
 from lockd.cron.spawning import Request, Spawner
 from lockd.cron.timetable import Due
-from lockd.run.descriptions import describe_attempt
+from lockd.run.descriptions import describe_attempt, describe_pause
 from lockd.run.options import option_name
 from lockd.supervision.child import exit_code
 from lockd.supervision.scripts import main_program
 from lockd.wording import duration
 from lockd_client import AlreadyDone, AsyncLockdClient, AttemptsExhausted, LockdError, OutcomeUnknown
 from lockd_client._holds.lock_spec import LockSpec
+from lockd_client._rpc import runs
 from lockd_client._schedules.run_spec import RunSpec
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import unix_time
@@ -50,7 +51,7 @@ class _StartFailed(Exception):
 class Turn:
     """Runs a job for one scheduled time, unless another host does. `task` returns the exit code.
 
-    With an `extra_run` label, the job runs in addition to that time.
+    With an `extra_run` label, the job runs in addition to that time, even if it is paused.
     """
 
     def __init__(self, due: Due, services: Services, *, extra_run: str = "") -> None:
@@ -124,6 +125,8 @@ class Turn:
                 self._is_waiting = False
             if lock is None:
                 return NOT_RUN
+            if self._extra_run:
+                await self._mention_pause(client)
             run = await self._hand_over(client, lock)
         return exit_code(await asyncio.wrap_future(run.ended))
 
@@ -138,6 +141,8 @@ class Turn:
                 return lock
         except (AlreadyDone, AttemptsExhausted) as refusal:
             self._say(f"skipped {self._key}: {describe_attempt(refusal.record)}")
+            if self._extra_run and refusal.record.paused:
+                self._say("--run works during a pause once all nodes have lockd 0.21. Until then, resume the job first")
         else:
             self._say(await self._explain_timeout(client))
         return None
@@ -165,6 +170,12 @@ class Turn:
             outlasts_outages=bool(options.wait),
             needs_contact=False,
         )
+
+    async def _mention_pause(self, client: AsyncLockdClient) -> None:
+        with suppress(LockdError):  # The run goes ahead either way.
+            for job in await client._transport.run(runs.jobs_named([self.name])):  # noqa: SLF001 - it is not public
+                if job.paused and job.pause:
+                    self._say(f"runs as you asked, although the job is {describe_pause(job.pause)}")
 
     async def _explain_timeout(self, client: AsyncLockdClient) -> str:
         holders = []

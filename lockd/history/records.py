@@ -72,6 +72,7 @@ STORED_ENDS = {
     EventKind.CANCELLED: pb.CANCELLED,
     EventKind.PAUSED: pb.PAUSED,
     EventKind.RESUMED: pb.RESUMED,
+    EventKind.UNCANCELLED: pb.UNCANCELLED,
 }
 
 
@@ -108,7 +109,7 @@ class Row(Struct, array_like=True, gc=False):
 
     @property
     def is_intervention(self) -> bool:
-        """Whether an admin cancelled a run, or paused or resumed a job. Such a row has no duration."""
+        """Whether an admin cancelled a run or paused a job, or undid that. Such a row has no duration."""
         return self.end in INTERVENTION_KINDS
 
     @property

@@ -12,7 +12,8 @@ Runs that may *overlap* hold their lock in shared mode, together with an exclusi
 still has one attempt at a time, and a request that does not overlap waits for all of them.
 
 A run that is requested while its job is paused is *skipped*: its record becomes final, so that nobody makes up for it
-later. If it had no attempt, the request counts as one that has not started.
+later. If it had no attempt, the request counts as one that has not started. A job with a period may run at any
+time within it, so the first request after the pause *reopens* such a record.
 """
 
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from lockd.machine.commands import Acquire, Failure, Mode, Renew, Schedule, Want
 from lockd.machine.outcomes import AttemptsExhausted, Done, EventKind
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Intervention, Run, RunKey, Undo, Waiter
-from lockd.machine.versions import FAILURES, INTERVENTIONS, OVERLAPS, SCHEDULES
+from lockd.machine.versions import FAILURES, INTERVENTIONS, OVERLAPS, PAUSE_EXCEPTIONS, SCHEDULES
 
 _FAILURES = {EventKind.EXPIRED: Failure.EXPIRED, EventKind.BROKEN: Failure.BROKEN}
 
@@ -59,7 +60,7 @@ def dismissal_reason(run: Run) -> str:
 
 def skipping_pause(state: State, row: Acquire | Waiter) -> Intervention | None:
     """Returns the pause because of which a request's run must be skipped, unless that run is held or settled."""
-    if row.once is None or not (row.once.period_ms or row.schedule):
+    if row.once is None or row.ignores_pause or not (row.once.period_ms or row.schedule):
         return None
     run = state.runs.get(run_key(row))
     if run and (run.is_held or run.succeeded or run.is_final):
@@ -92,6 +93,15 @@ def skip(state: State, row: Acquire | Waiter, pause: Intervention, token: int, u
     run = before if before and before.attempts else unstarted
     state.put_run(replace(run, is_final=True, paused=pause, until_ms=now_ms + run.keep_ms))
     jobs.skip(state, unstarted, schedule, since_ms)
+
+
+def reopen(state: State, command: Acquire) -> None:
+    """Allows attempts again at a period that a pause has skipped, unless its job is still paused."""
+    run = state.runs.get(run_key(command))
+    if not (run and run.paused and run.is_final and run.period_ms) or run.cancelled:
+        return
+    if state.scalars.version >= PAUSE_EXCEPTIONS and not jobs.pause_of(state, run.name):
+        state.put_run(replace(run, is_final=False))
 
 
 def reserve(state: State, waiter: Waiter) -> None:

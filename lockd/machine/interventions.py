@@ -67,7 +67,7 @@ def _make_final(txn: Transaction, command: CancelRun, run: Run) -> None:
     if (job := state.jobs.get(run.name)) and job.last.token == run.token:
         jobs.update(state, run)
     txn.dirty[Want(run.name, Mode.EXCLUSIVE)] = None  # its waiters may have to be dismissed
-    txn.emit_intervention(EventKind.CANCELLED, command, run_key=run.key)
+    txn.emit_intervention(EventKind.CANCELLED, run.name, command, reason=command.reason, run_key=run.key)
 
 
 def validate_set_pause(command: SetPause) -> str:
@@ -99,7 +99,8 @@ def _set_pause(txn: Transaction, command: SetPause) -> bool:
         pause = replace(pause, since_ms=current.since_ms, since_unix_ms=current.since_unix_ms)
     jobs.set_pause(state, job, replace(pause, until_ms=txn.now + duration_ms, until_unix_ms=txn.unix_ms + duration_ms))
     _forbid_undo(state, job.last)
-    txn.emit_intervention(EventKind.PAUSED if duration_ms else EventKind.RESUMED, command, pause_ms=duration_ms)
+    kind = EventKind.PAUSED if duration_ms else EventKind.RESUMED
+    txn.emit_intervention(kind, job.name, command, reason=command.reason, pause_ms=duration_ms)
     txn.skip_waiters(command.name)
     return True
 

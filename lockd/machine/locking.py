@@ -73,6 +73,7 @@ from lockd.machine.versions import (
     LATE_RELEASES,
     LOST_HOLDS,
     OVERLAPS,
+    PAUSE_EXCEPTIONS,
     RESENT_ATTEMPTS,
     SCHEDULES,
     SESSION_WITHDRAWALS,
@@ -154,6 +155,8 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     state, request = txn.state, command.request
     if command.schedule and state.scalars.version < SCHEDULES:
         command = replace(command, schedule=None)
+    if command.ignores_pause and state.scalars.version < PAUSE_EXCEPTIONS:
+        command = replace(command, ignores_pause=False)
     if command.overlaps and command.once and state.scalars.version >= OVERLAPS:
         command = replace(command, wants=attempts.overlapping_wants(command))
     if command.session and state.session(command.session, request.key.caller) is None:
@@ -162,6 +165,7 @@ def _acquire_new(txn: Transaction, command: Acquire) -> Outcome:
     if not is_unused:
         overdue.end_blocking_holds(txn, command.wants)
     if command.once:
+        attempts.reopen(state, command)
         if dismissal := attempts.dismissal(state, command):
             return record_run_outcome(txn, request, dismissal)
         if refusal := check_run(txn, command):
@@ -230,6 +234,7 @@ def _new_waiter(txn: Transaction, command: Acquire) -> Waiter:
         once=command.once,
         schedule=command.schedule,
         must_claim=command.request.asked == GENERATED_DIGEST and txn.state.scalars.version >= CLAIMS,
+        ignores_pause=command.ignores_pause,
     )
 
 

@@ -9,9 +9,10 @@ from collections import Counter
 
 from msgspec.structs import replace
 
-from lockd.machine.commands import Acquire, ListQuotas, QuotaResource, Request, SetQuota, Want
+from lockd.machine.commands import Acquire, ListQuotas, Mode, QuotaResource, Request, SetQuota, Want
 from lockd.machine.constants import QUOTAS_MAX
 from lockd.machine.dedup import look_up, record_outcome, replay_final
+from lockd.machine.jobs import has_run
 from lockd.machine.outcomes import Outcome, OverQuota, Quotas, QuotaSet, QuotaUsage, Refusal
 from lockd.machine.state import State
 from lockd.machine.tables import Hold, Quota, QuotaKey
@@ -81,12 +82,12 @@ def check_run(txn: Transaction, command: Acquire) -> Outcome | None:
     """Returns OverQuota if a request has a new key, and a quota has no room for its record or its scheduled job.
 
     Jobs outlive their records, so the same limit applies to them separately. Only its own records count against a job
-    that exists, so that other keys cannot stop it.
+    that has run, so that other keys cannot stop it.
     """
     state, request, name, once = txn.state, command.request, command.wants[0].name, command.once
     if once is None or (name, once.key) in state.runs:
         return None
-    adds_job = command.is_periodic and name not in state.jobs
+    adds_job = command.is_periodic and not has_run(state, name)
     is_established = command.is_periodic and not adds_job and state.scalars.version >= SCHEDULES
     for key in state.quota_counters.applicable(request.key.caller, command.wants):
         for usage in state.quota_usage(key):
@@ -95,6 +96,16 @@ def check_run(txn: Transaction, command: Acquire) -> Outcome | None:
                 if is_established and state.run_index.count_named(name) < usage.most:
                     continue
                 return _refuse(txn, request, replace(usage, used=used))
+    return None
+
+
+def full_quota_for_job(state: State, caller: str, name: str) -> QuotaUsage | None:
+    """Returns the quota that has no room for another job that has not run, if there is one."""
+    for key in state.quota_counters.applicable(caller, [Want(name, Mode.EXCLUSIVE)]):
+        used = state.quota_counters[key].jobs + state.quota_counters[key].declared
+        for usage in state.quota_usage(key):
+            if usage.counts is QuotaResource.RUNS and used >= usage.most:
+                return replace(usage, used=used)
     return None
 
 

@@ -7,10 +7,11 @@ from lockd.machine import attempts, jobs
 from lockd.machine.commands import ForgetRun, ListPeriodicJobs, ListRuns
 from lockd.machine.constants import RUNS_PER_ENTRY
 from lockd.machine.dedup import look_up, record_run_outcome, replay_final
-from lockd.machine.outcomes import JobPage, Outcome, Refusal, RunForgotten, RunPage, RunsForgotten
+from lockd.machine.outcomes import EventKind, JobPage, Outcome, Refusal, RunForgotten, RunPage, RunsForgotten
 from lockd.machine.state import State
-from lockd.machine.tables import Run, RunKey
+from lockd.machine.tables import Run
 from lockd.machine.transaction import Transaction
+from lockd.machine.versions import GUARDED_CANCELLATIONS
 
 
 def list_runs(state: State, command: ListRuns) -> RunPage:
@@ -42,10 +43,10 @@ def forget(txn: Transaction, command: ForgetRun) -> Outcome:
     if not command.key and jobs.pause_of(state, name):
         return Refusal.PAUSED
     run = _target(state, command)
-    if not can_forget(state, command):
+    if run is None or not _may_forget(state, command, run):
         return record_run_outcome(txn, request, RunForgotten(run, forgotten=False))
     if command.key:
-        _remove(txn, (name, command.key))
+        _remove(txn, command, run)
     else:
         state.drop_job(name)
     return record_run_outcome(txn, request, RunForgotten(run, forgotten=True))
@@ -55,16 +56,18 @@ def _forget_prefix(txn: Transaction, command: ForgetRun) -> Outcome:
     matching = _under_prefix(txn.state, command)
     examined = list(islice(matching, RUNS_PER_ENTRY))
     last = examined[-1] if next(matching, None) else None
-    removable = [run for run in examined if _may_forget(command, run)]
+    removable = [run for run in examined if _may_forget(txn.state, command, run)]
     for run in removable:
-        _remove(txn, (run.name, run.key))
+        _remove(txn, command, run)
     outcome = RunsForgotten(len(removable), len(examined) - len(removable), last)
     return record_run_outcome(txn, command.request, outcome)
 
 
-def _remove(txn: Transaction, key: RunKey) -> None:
-    attempts.remove(txn.state, key)
-    txn.skip_waiters(key[0])
+def _remove(txn: Transaction, command: ForgetRun, run: Run) -> None:
+    attempts.remove(txn.state, (run.name, run.key))
+    if _is_guarded(txn.state, run):
+        txn.emit_intervention(EventKind.UNCANCELLED, run.name, command, run_key=run.key)
+    txn.skip_waiters(run.name)
 
 
 def _under_prefix(state: State, command: ForgetRun) -> Iterator[Run]:
@@ -78,13 +81,20 @@ def _under_prefix(state: State, command: ForgetRun) -> Iterator[Run]:
 def can_forget(state: State, command: ForgetRun) -> bool:
     """Returns whether the command would remove a record or a job."""
     if command.is_prefix:
-        return any(_may_forget(command, run) for run in islice(_under_prefix(state, command), RUNS_PER_ENTRY))
+        return any(_may_forget(state, command, run) for run in islice(_under_prefix(state, command), RUNS_PER_ENTRY))
     run = _target(state, command)
-    return run is not None and _may_forget(command, run)
+    return run is not None and _may_forget(state, command, run)
 
 
-def _may_forget(command: ForgetRun, run: Run) -> bool:
-    return not run.is_held and (command.by_admin or run.identity == command.request.key.caller)
+def _may_forget(state: State, command: ForgetRun, run: Run) -> bool:
+    """Returns whether the caller may remove a record, or the job whose last attempt it is, which undoes nothing."""
+    undoes_cancellation = bool(command.key or command.is_prefix) and _is_guarded(state, run)
+    is_own = run.identity == command.request.key.caller and not undoes_cancellation
+    return not run.is_held and (command.by_admin or is_own)
+
+
+def _is_guarded(state: State, run: Run) -> bool:
+    return run.cancelled is not None and state.scalars.version >= GUARDED_CANCELLATIONS
 
 
 def _target(state: State, command: ForgetRun) -> Run | None:

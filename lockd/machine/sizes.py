@@ -110,14 +110,15 @@ def of_run(run: Run) -> int:
 
 
 def of_job(job: Job) -> int:
-    return _JOB + _of_run_row(job.last) + _of_run_row(job.success) + _of_intervention(job.pause)
+    runs = _of_run_row(job.last) + _of_run_row(job.success)
+    return _JOB + runs + _of_intervention(job.pause) + _string_bytes((job.declared,))
 
 
 def _of_run_row(run: Run | None) -> int:
     if run is None:
         return 0
     size = _RUN + _string_bytes((run.name, run.key, run.owner, run.identity, run.schedule))
-    return size + _of_intervention(run.cancelled) + _of_intervention(run.paused) if run.is_final else size
+    return size + _of_intervention(run.cancelled) + _of_intervention(run.paused) if run.is_final or run.paused else size
 
 
 def _of_intervention(row: Intervention | None) -> int:

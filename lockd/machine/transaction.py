@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from lockd.machine import attempts, blocking, gates, jobs
-from lockd.machine.commands import Acquire, CallId, CancelRun, Key, Mode, Release, SetPause, Slots, Want
+from lockd.machine.commands import Acquire, CallId, CancelRun, ForgetRun, Key, Mode, Release, SetPause, Slots, Want
 from lockd.machine.constants import (
     CLAIM_WITHIN_MS,
     FULL_SEARCH_STEPS,
@@ -142,11 +142,12 @@ class Transaction:
         event = self._events[-1] = replace(self._events[-1], **fields)
         return event
 
-    def emit_intervention(self, kind: EventKind, command: CancelRun | SetPause, **fields: Any) -> None:
-        """Appends the event of a cancellation, a pause or a resumption, with any further fields."""
+    def emit_intervention(
+        self, kind: EventKind, name: str, command: CancelRun | SetPause | ForgetRun, **fields: Any
+    ) -> None:
+        """Appends the event of a cancellation or a pause, or of undoing one, with any further fields."""
         self._revision += 1
-        wants = (Want(command.name, Mode.EXCLUSIVE),)
-        self._events.append(Event(self._revision, kind, wants, self.now, reason=command.reason, **fields))
+        self._events.append(Event(self._revision, kind, (Want(name, Mode.EXCLUSIVE),), self.now, **fields))
         self._amend_event(by=command.owner, by_identity=command.request.key.caller, by_credential=command.credential)
 
     def expire_record(self, record: Record) -> None:

@@ -78,6 +78,8 @@ def weight(command: Command) -> int:
             return 1
         case c.ForgetRun(is_prefix=True):
             return RUNS_PER_ENTRY // 2
+        case c.DeclareJobs(jobs=jobs):
+            return 1 + len(jobs) // 4
         case c.ListRuns(key=key) if key:
             return 1
         case c.ListHolds(limit=limit):

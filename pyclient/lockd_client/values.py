@@ -331,8 +331,8 @@ class TokenCheck:
 
 
 class EventKind(StrEnum):
-    """The kind of an event. `LEFT` means that a waiter left the queue without getting the lock. The last three
-    mean that an admin cancelled a run, or paused or resumed a scheduled job.
+    """The kind of an event. `LEFT` means that a waiter left the queue without getting the lock. The last four
+    mean that an admin cancelled a run, paused or resumed a scheduled job, or undid a cancellation.
     """
 
     UNSPECIFIED = "UNSPECIFIED"  # a kind that only a newer node knows
@@ -347,6 +347,7 @@ class EventKind(StrEnum):
     CANCELLED = "CANCELLED"
     PAUSED = "PAUSED"
     RESUMED = "RESUMED"
+    UNCANCELLED = "UNCANCELLED"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

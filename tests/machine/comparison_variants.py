@@ -8,6 +8,7 @@ from lockd.machine import commands as c
 from lockd.machine.versions import (
     BUSY_LOCKS,
     CLAIMS,
+    DECLARATIONS,
     FAILURES,
     FINISHED_HOLDS,
     INTERVENTIONS,
@@ -173,6 +174,37 @@ class ComparisonWithInterventions(ComparisonWithFailures):
             return c.Barrier(call=call)
         earlier: c.CancelRun | c.SetPause = self.pick(self.interventions[-6:])
         return replace(earlier, call=call)
+
+
+class ComparisonWithDeclarations(ComparisonWithInterventions):
+    """Declares jobs, lets requests ignore a pause, and forgets cancelled runs. It may start before version 14."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = pick([RUNS, INTERVENTIONS, *[DECLARATIONS] * 6])
+        self.kinds += ["declare"] * 10 + ["forget_run"] * 5 + ["runs"] * 3
+        self.crowd_kinds += ["declare"]
+
+    def new_lock(self, call: c.CallId) -> c.Acquire:
+        ask = super().new_lock(call)
+        ask = self.locks[ask.request.key] = replace(ask, ignores_pause=bool(ask.once) and not self.pick(range(4)))
+        return ask
+
+    def new_declare(self, call: c.CallId) -> c.Command:
+        if self.model.scalars.version < DECLARATIONS:
+            return c.Barrier(call=call)
+        names = self.pick([["a/b"], ["é"], ["a/c", "a/b", "é", "a/d"]])
+        return c.DeclareJobs(call=call, caller=self.pick(["ann", "bob"]), jobs=tuple(map(self.declaration, names)))
+
+    def declaration(self, name: str) -> c.Declaration:
+        schedule = self.pick(["@daily", "@daily", "0 4 * * 1-5"])
+        due_in_ms, due_unix_ms = self.pick([(0, 55), (5, 77), (1_000, 77), (JOB_KEEP_MS, 99)])
+        return c.Declaration(name, schedule, due_in_ms, due_unix_ms, self.pick([10, JOB_KEEP_MS]), self.pick([0, 7]))
+
+    def new_forget_run(self, call: c.CallId) -> c.Command:
+        name, key = self.pick([key for key, run in self.model.runs.items() if run.cancelled] or [("a/b", "")])
+        who: dict[str, Any] = {"by_admin": self.pick([False, True]), "owner": "oncall", "credential": "t:2"}
+        return c.ForgetRun(call=call, request=self.request(b"forget"), name=name, key=key, **who)
 
 
 class ComparisonWithStops(ComparisonWithRuns):

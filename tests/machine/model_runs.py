@@ -25,6 +25,13 @@ class ModelRuns(ModelQuotas):
     def is_v11(self) -> bool:
         return self.scalars.version >= 11
 
+    @property
+    def is_v14(self) -> bool:
+        return self.scalars.version >= 14
+
+    def jobs_that_ran(self) -> dict[str, t.Run]:
+        return {name: job.last for name, job in self.jobs.items() if job.last.attempts}
+
     def pause_of(self, name: str) -> t.Intervention | None:
         pause = self.jobs[name].pause if name in self.jobs else None
         return pause if pause and self.now < pause.until_ms else None
@@ -78,14 +85,24 @@ class ModelRuns(ModelQuotas):
             failure=None,
             failure_code=0,
             is_final=False,
+            paused=None,
             next_due_unix_ms=schedule.due_unix_ms if self.is_v11 else 0,
             max_attempts=once.max_attempts if self.scalars.version >= 13 else 0,
         )
         if is_periodic and self.is_v9:
             due = self.next_due(once, waiter, job)
             expected = due if job is None else job.expected or t.Due(self.overdue_at(job), job.overdue_unix_ms)
-            is_retrying = job is not None and not job.last.succeeded and (job.is_retrying or job.last.until_ms > 0)
-            self.jobs[name] = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying)
+            is_retrying = (
+                job is not None
+                and job.last.attempts > 0
+                and not job.last.succeeded
+                and (job.is_retrying or job.last.until_ms > 0)
+            )
+            begun = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying, declared="")
+            if self.is_v14 and not (job and job.last.attempts):
+                from_start = replace(begun, expected=t.Due(self.now, self.wall_ms, due.allowance_ms))
+                begun = min([from_start, begun] if job else [from_start], key=self.overdue_at)
+            self.jobs[name] = begun
         if waiter.schedule and self.scalars.version >= 13:
             self.jobs[name] = replace(self.jobs[name], gap_ms=schedule.due_in_ms)
         return replace(hold, run_attempt=attempt, undo=undo if self.is_v9 else None)
@@ -104,7 +121,7 @@ class ModelRuns(ModelQuotas):
         """Returns when a success is expected, given that none is during the job's pause."""
         if job.pause is None or expected.clock_ms not in range(job.pause.since_ms, job.pause.until_ms):
             return expected
-        gap_ms = job.last.period_ms or max(job.gap_ms, 2 * expected.allowance_ms)
+        gap_ms = (not job.declared and job.last.period_ms) or max(job.gap_ms, 2 * expected.allowance_ms)
         return t.Due(job.pause.until_ms + gap_ms, job.pause.until_unix_ms + gap_ms, expected.allowance_ms)
 
     def overdue_at(self, job: t.Job) -> int:
@@ -126,7 +143,9 @@ class ModelRuns(ModelQuotas):
         if self.is_v9 and (run.period_ms or run.schedule) and run.name in self.jobs:
             job = self.jobs[run.name]
             candidates = [job.next]
-            if run.period_ms:
+            if job.declared:
+                pass
+            elif run.period_ms:
                 allowance_ms = job.next.allowance_ms if job.next else min(HALF_DAY_MS, run.period_ms // 2)
                 candidates = [t.Due(self.now + run.period_ms, self.wall_ms + run.period_ms, allowance_ms)]
             elif job.success and job.success.schedule == run.schedule:
@@ -152,7 +171,7 @@ class ModelRuns(ModelQuotas):
         if undo.run:
             self.runs[run_of(hold)] = undo.run
         if is_last and undo.job:
-            if undo.job.last.until_ms or self.is_running(undo.job.last):
+            if undo.job.last.until_ms or not undo.job.last.attempts or self.is_running(undo.job.last):
                 self.jobs[run.name] = undo.job
             elif undo.job.success:
                 self.update_job(undo.job, undo.job.success)
@@ -187,7 +206,7 @@ class ModelRuns(ModelQuotas):
         """Makes the run of a request final if its job is paused, and returns whether it did."""
         once, (name, key) = waiter.once, run_of(waiter)
         pause, run = self.pause_of(name), self.runs.get((name, key), t.Run(name=name, key=key))
-        if not (once and pause and (once.period_ms or waiter.schedule)):
+        if not (once and pause and (once.period_ms or waiter.schedule)) or waiter.ignores_pause:
             return False
         if run.succeeded or run.is_final or (run.attempts and self.is_running(run)):
             return False
@@ -205,6 +224,11 @@ class ModelRuns(ModelQuotas):
         self.update_job(replace(job, next=following, expected=expected, gap_ms=schedule.due_in_ms), job.last)
         return True
 
+    def reopen(self, key: t.RunKey) -> None:
+        run = self.runs.get(key)
+        if self.is_v14 and run and run.paused and run.period_ms and not run.cancelled and not self.pause_of(run.name):
+            self.runs[key] = replace(run, is_final=False)
+
     def skip_waiters(self, name: str) -> None:
         for waiter in self.waiters:
             if waiter.once and run_of(waiter)[0] == name:
@@ -212,8 +236,8 @@ class ModelRuns(ModelQuotas):
 
     def update_job(self, job: t.Job, run: t.Run) -> None:
         ends = [run.until_ms, self.now + JOB_KEEP_MS, self.overdue_at(job) + JOB_KEEP_MS if job.expected else 0]
-        success = run if run.succeeded else job.success
-        self.jobs[run.name] = replace(job, last=run, success=success, until_ms=run.until_ms and max(ends))
+        success, is_held = run if run.succeeded else job.success, run.attempts and not run.until_ms
+        self.jobs[run.name] = replace(job, last=run, success=success, until_ms=0 if is_held else max(ends))
 
     def expire_runs(self) -> None:
         idle = [(run.until_ms, key) for key, run in self.runs.items() if not self.is_running(run)]
@@ -230,12 +254,13 @@ class ModelRuns(ModelQuotas):
             return None
         name = ask.wants[0].name
         is_periodic = ask.once.period_ms or (self.is_v9 and ask.schedule)
-        jobs = [job.last for job in self.jobs.values() if is_periodic and name not in self.jobs]
+        known = self.jobs_that_ran()
+        jobs = list(known.values()) if is_periodic and name not in known else []
         own = len([key for key in self.runs if key[0] == name])
         for key in self.counted(ask.request.key.caller, (name,)):
             for usage in self.all_used(key):
                 used = max(usage.used, self.count_runs(key, jobs))
-                is_exempt = self.is_v9 and is_periodic and name in self.jobs and own < usage.most
+                is_exempt = self.is_v9 and is_periodic and name in known and own < usage.most
                 if usage.counts is c.QuotaResource.RUNS and used + 1 > usage.most and not is_exempt:
                     self.note(ask.request.key, "OverQuota", token=used, count=usage.most, names=(*key, "RUNS"))
                     return o.OverQuota(replace(usage, used=used))
@@ -262,12 +287,10 @@ class ModelRuns(ModelQuotas):
         runs = sorted(self.runs.values(), key=lambda run: (run.name, -run.first_token))
         runs = [run for run in runs if run.attempts and run.name.startswith(ask.name)]
         runs = [run for run in runs if (run.name, -run.first_token) > (ask.after, -ask.after_token)]
-        examined, caller = runs[: self.limits.runs], ask.request.key.caller
-        gone = [run for run in examined if not self.is_running(run) and (ask.by_admin or run.identity == caller)]
+        examined = runs[: self.limits.runs]
+        gone = [run for run in examined if self.may_forget(ask, run)]
         for run in gone:
-            del self.runs[run.name, run.key]
-            self.update_reservations()
-            self.skip_waiters(run.name)
+            self.forget_record(ask, run)
         last, kept = examined[-1] if runs != examined else None, len(examined) - len(gone)
         self.note(ask.request.key, "RunsForgotten", run=last, count=len(gone), token=kept)
         return o.RunsForgotten(len(gone), kept, last)
@@ -276,14 +299,28 @@ class ModelRuns(ModelQuotas):
         if not ask.key and self.pause_of(ask.name):
             del self.records[ask.request.key]
             return o.Refusal.PAUSED
-        runs = self.runs.values() if ask.key else [job.last for job in self.jobs.values()]
-        run = next((run for run in runs if run.attempts and run.name == ask.name and ask.key in ("", run.key)), None)
-        forgotten = bool(run and not self.is_running(run) and (ask.by_admin or run.identity == ask.request.key.caller))
-        if forgotten and ask.key:
-            del self.runs[ask.name, ask.key]
-            self.update_reservations()
-            self.skip_waiters(ask.name)
+        runs = [run for run in self.runs.values() if run.attempts] if ask.key else [j.last for j in self.jobs.values()]
+        run = next((run for run in runs if run.name == ask.name and ask.key in ("", run.key)), None)
+        forgotten = run is not None and self.may_forget(ask, run)
+        if run and forgotten and ask.key:
+            self.forget_record(ask, run)
         elif forgotten:
             del self.jobs[ask.name]
         self.note(ask.request.key, "RunForgotten", run=run, count=int(forgotten))
         return o.RunForgotten(run, forgotten)
+
+    def may_forget(self, ask: c.ForgetRun, run: t.Run) -> bool:
+        if self.is_running(run) or ask.by_admin:
+            return not self.is_running(run)
+        if self.is_v14 and run.cancelled and (ask.key or ask.is_prefix):
+            return False
+        return run.identity == ask.request.key.caller
+
+    def forget_record(self, ask: c.ForgetRun, run: t.Run) -> None:
+        del self.runs[run.name, run.key]
+        self.update_reservations()
+        if self.is_v14 and run.cancelled:
+            self.tell(o.EventKind.UNCANCELLED, None, (c.Want(run.name, c.Mode.EXCLUSIVE),), "")
+            who = {"by": ask.owner, "by_identity": ask.request.key.caller, "by_credential": ask.credential}
+            self.amend_event(run_key=run.key, **who)
+        self.skip_waiters(run.name)

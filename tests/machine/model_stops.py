@@ -5,12 +5,12 @@ from msgspec.structs import replace
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
 from lockd.machine import tables as t
-from tests.machine.model_runs import ModelRuns
+from tests.machine.model_declarations import ModelDeclarations
 
 STOP_WAIT_MS = 10_000
 
 
-class ModelStops(ModelRuns):
+class ModelStops(ModelDeclarations):
     @property
     def is_v10(self) -> bool:
         return self.scalars.version >= 10

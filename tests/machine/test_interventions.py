@@ -10,7 +10,7 @@ from lockd.machine import jobs
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, JOB_KEEP_MS
 from lockd.machine.tables import Run
-from lockd.machine.versions import BASELINE, INTERVENTIONS
+from lockd.machine.versions import BASELINE, GUARDED_CANCELLATIONS, INTERVENTIONS, PAUSE_EXCEPTIONS
 from tests.machine.driver import Machine, again, call, client_key, free_key, lock, request, take_over, unlock
 
 HOUR_MS = 3_600_000
@@ -226,3 +226,80 @@ def test_job_is_stored_as_before_until_version_13_is_in_force():
     m.hold("a", **limited)
     assert m.state.jobs["a"].gap_ms == DAY_MS
     assert m.state.runs["a", "mon"].max_attempts == 3
+
+
+def every_day() -> dict[str, Any]:
+    return {"once": c.Once("mon", 3 * DAY_MS, period_ms=DAY_MS)}
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_period_that_a_pause_has_skipped_runs_as_its_first_attempt_once_the_pause_is_over(is_resumed):
+    m = with_success()
+    m.run(pause(HOUR_MS))
+    assert refusal(m.run(lock("a", **every_day()))).paused
+    assert refusal(m.run(lock("a", **every_day()), at=HOUR_MS - 1)).paused
+    m.entry(*[pause(0)] * is_resumed, at=HOUR_MS - is_resumed)
+    m.hold("a", **every_day())
+    assert (m.state.runs["a", "mon"].attempts, m.state.runs["a", "mon"].paused) == (1, None)
+
+
+def test_skipped_period_stays_final_under_the_older_rules_and_runs_after_the_upgrade():
+    m = Machine(version=PAUSE_EXCEPTIONS - 1)
+    m.run(unlock(m.hold("a", **daily("sun"))))
+    m.run(pause(HOUR_MS), lock("a", **every_day()), pause(0))
+    assert refusal(m.run(lock("a", **every_day()))).paused
+    m.begin(1, version=PAUSE_EXCEPTIONS)
+    m.hold("a", **every_day())
+
+
+def test_skipped_period_that_was_cancelled_stays_final_after_the_pause():
+    m = with_success()
+    m.run(pause(HOUR_MS), lock("a", **every_day()), cancel_run(), pause(0))
+    assert refusal(m.run(lock("a", **every_day()))).cancelled
+
+
+def test_request_that_ignores_the_pause_waits_its_turn_and_leaves_the_job_paused():
+    m = Machine()
+    token = working(m)
+    by_hand, scheduled = m.wait("a", ignores_pause=True, **daily("mon/manual")), m.wait("a", **daily("tue"))
+    m.run(pause(HOUR_MS))
+    m.restart()
+    m.run(unlock(token))
+    assert isinstance(m.last_answer(by_hand), o.Granted)
+    assert refusal(m.last_answer(scheduled)).paused
+    assert jobs.pause_of(m.state, "a")
+
+
+def test_no_request_ignores_a_pause_under_the_older_rules():
+    m = Machine(version=PAUSE_EXCEPTIONS - 1)
+    m.run(unlock(m.hold("a", **daily("sun"))), pause(HOUR_MS))
+    assert refusal(m.run(lock("a", ignores_pause=True, **daily("mon")))).paused
+
+
+@pytest.mark.parametrize("which", [{"key": "mon"}, {"is_prefix": True}])
+def test_only_an_admin_forgets_a_cancelled_run_and_an_event_says_who(which):
+    m = Machine()
+    working(m)
+    m.run(cancel_run(now=True), c.ForgetRun(call=call(), request=request(), name="a", **which))
+    assert refusal(m.run(lock("a", **daily("mon")))).cancelled
+    admin = request(free_key(caller="ops"))
+    (event,) = m.entry(c.ForgetRun(call=call(), request=admin, name="a", by_admin=True, owner="bo", **which)).events
+    assert (event.kind, event.run_key, event.by, event.by_identity) == (o.EventKind.UNCANCELLED, "mon", "bo", "ops")
+    working_again = m.run(lock("a", **daily("mon")))
+    assert isinstance(working_again, o.Granted)
+
+
+def test_owner_can_retire_a_job_whose_last_run_stays_cancelled():
+    m = Machine()
+    working(m)
+    m.run(cancel_run(now=True), c.ForgetRun(call=call(), request=request(), name="a"))
+    assert not m.state.jobs
+    assert refusal(m.run(lock("a", **daily("mon")))).cancelled
+
+
+def test_owner_forgets_a_cancelled_run_without_an_event_under_the_older_rules():
+    m = Machine(version=GUARDED_CANCELLATIONS - 1)
+    working(m)
+    m.run(cancel_run(now=True))
+    assert m.entry(c.ForgetRun(call=call(), request=request(), name="a", key="mon")).events == ()
+    assert not m.state.runs

@@ -65,6 +65,7 @@ def test_time_until_the_next_run_counts_from_the_arrival_of_a_request_that_waite
     other = m.hold("a")
     m.wait("a", **scheduled("monday"))
     m.run(unlock(other), at=HOUR_MS)
+    m.run(replace(unlock(m.tokens("a")[0]), succeeded=True))
     assert overdue_at(m) == DAY_MS + 12 * HOUR_MS
 
 

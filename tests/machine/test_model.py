@@ -10,6 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 from tests.machine.comparison import Comparison, small_bounds
 from tests.machine.comparison_variants import (
     ComparisonWithClaims,
+    ComparisonWithDeclarations,
     ComparisonWithFailures,
     ComparisonWithInterventions,
     ComparisonWithLapses,
@@ -76,6 +77,16 @@ def test_state_machine_matches_the_reference_model_with_failed_and_overlapping_r
 def test_state_machine_matches_the_reference_model_with_cancelled_runs_and_paused_jobs(seed):
     chance = random.Random(seed)
     comparison = ComparisonWithInterventions(chance.choice)
+    comparison.begin()
+    for _ in range(STEPS_EACH):
+        getattr(comparison, chance.choice(STEPS))()
+        comparison.check()
+
+
+@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 2), quick_every=10))
+def test_state_machine_matches_the_reference_model_with_declared_jobs(seed):
+    chance = random.Random(seed)
+    comparison = ComparisonWithDeclarations(chance.choice)
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()

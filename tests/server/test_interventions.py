@@ -110,3 +110,17 @@ async def test_admin_with_prefixes_can_intervene_only_under_them():
             await ask(node, method, LEAD, **fields)
             refusal = await refused(node, method, LEAD, **fields | {"name": "db/other/a"})
             assert refusal.reason == "PERMISSION_DENIED"
+
+
+async def test_only_an_admin_undoes_a_cancellation_and_the_history_says_who():
+    run = {"name": "db/team/a", "key": "k"}
+    async with running(auth=AUTH) as node:
+        await ask(node, "Lock", TEAM, **DAILY)
+        await ask(node, "CancelRun", OPS, **CANCEL)
+        refusal = await refused(node, "ForgetRun", TEAM, **run)
+        assert (await ask(node, "ForgetRun", TEAM, prefix="db/team/")).kept == 1
+        assert (await ask(node, "ForgetRun", LEAD, **run, owner="cy@desk")).forgotten
+        entry = (await ask(node, "History", OPS, name="db/team/a")).entries[0]
+    assert refusal.reason == "PERMISSION_DENIED"
+    assert "ops cancelled the run; only an admin may forget it" in refusal.message
+    assert (entry.end, entry.key, entry.by, entry.by_identity) == (pb.EVENT_UNCANCELLED, "k", "cy@desk", "lead")

@@ -33,7 +33,7 @@ CATCH_UP_S = 15 * 60.0
     "job_name",
     type=TEXT,
     metavar="NAME",
-    help="Run this job once, now, as the scheduler would, and exit with its exit code. Its success clears a failure.",
+    help="Run this job once, now, even if it is paused, and exit with its exit code. Its success clears a failure.",
 )
 @click.option(
     "--catch-up",
@@ -55,6 +55,9 @@ def cron_command(file: Path, check: bool, job_name: str | None, catch_up: float,
     \b
       # lockd: cron/backup --time-limit 2h
       0 4 * * *  pg_dump shop > shop.sql && gzip -f shop.sql
+
+    The cluster lists a job as soon as it is loaded, and reports it as overdue if its first time passes without a
+    success.
 
     Each start, each result and the jobs' output go to stdout. Changes to FILE take effect by themselves, unless it has
     errors. SIGTERM, SIGQUIT or Ctrl-C lets running jobs finish, a second one stops them, and a third kills them. If

@@ -19,6 +19,8 @@ class QuotaCounter:
     waiters: int = 0
     runs: int = 0
     jobs: int = 0
+    declared: int = 0
+    """The jobs that have not run, which `jobs` leaves out."""
 
 
 class QuotaCounters:
@@ -59,7 +61,10 @@ class QuotaCounters:
 
     def add_job(self, job: Job, times: int = 1) -> None:
         for key in self.applicable(job.last.identity, [Want(job.name, Mode.EXCLUSIVE)]):
-            self._counters[key].jobs += times
+            if job.has_run:
+                self._counters[key].jobs += times
+            else:
+                self._counters[key].declared += times
 
     def applicable(self, caller: str, wants: Iterable[Want]) -> Iterator[QuotaKey]:
         """Yields, for each lock of a caller's request, the key of every quota that the lock counts towards."""

@@ -43,7 +43,7 @@ Wants = tuple[tuple[c.Want, ...], tuple[c.Slots, ...]]
 
 _MODES = (c.Mode.EXCLUSIVE, c.Mode.SHARED, c.Mode.SLOTS, c.Mode.EXCLUSIVE_TREE, c.Mode.SHARED_TREE, c.Mode.EXCLUSIVE)
 """The last of these is for ONCE. A key needs a mode of its own, because older nodes ignore unknown fields."""
-_ONCE_FIELDS = (*c.Once._fields, "schedule", "due_in_ms", "due_unix_ms", "allowance_ms", "overlap")
+_ONCE_FIELDS = (*c.Once._fields, "schedule", "due_in_ms", "due_unix_ms", "allowance_ms", "overlap", "ignore_pause")
 _FAILURES = (None, *c.Failure)
 _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
@@ -60,6 +60,7 @@ EVENT_KINDS = {
     o.EventKind.CANCELLED: pb.EVENT_CANCELLED,
     o.EventKind.PAUSED: pb.EVENT_PAUSED,
     o.EventKind.RESUMED: pb.EVENT_RESUMED,
+    o.EventKind.UNCANCELLED: pb.EVENT_UNCANCELLED,
 }
 
 
@@ -142,9 +143,10 @@ def acquire(message: pb.LockRequest, call: c.CallId, context: RequestContext) ->
         owner=message.owner,
         reason=message.reason,
         metadata=metadata,
-        once=_once(message) if is_once or has_schedule or message.overlap else None,
+        once=_once(message) if is_once or has_schedule or message.overlap or message.ignore_pause else None,
         schedule=_schedule(message) if has_schedule else None,
         overlaps=message.overlap,
+        ignores_pause=message.ignore_pause,
     )
 
 

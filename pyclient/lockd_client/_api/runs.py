@@ -322,7 +322,7 @@ class _Runs:
     def forget_run(self, name: str, key: str) -> bool:
         """Remove a run record so that the work can run again, and return whether there was one.
 
-        Only an admin or the identity that ran the work may do this.
+        Only an admin or the identity that ran the work may do this, and only an admin if the run was cancelled.
 
         Args:
             name: The name of the lock.
@@ -336,7 +336,8 @@ class _Runs:
     def forget_runs(self, prefix: str) -> int:
         """Remove the run records of all locks whose names begin with a prefix, and return how many were removed.
 
-        Records of running work are kept. So are those of other identities, unless the caller is an admin.
+        Records of running work are kept. So are cancelled runs and those of other identities, unless the caller is an
+        admin.
 
         Args:
             prefix: The start of the lock names. It cannot be empty.
@@ -369,8 +370,8 @@ class _Runs:
     ) -> PeriodicJob | None:
         """Keep all hosts from starting a scheduled job, and return it, or None if there is no such job.
 
-        A running attempt goes on. Each run that is requested meanwhile is skipped for good, and its callers get
-        `AttemptsExhausted`. This requires the admin role.
+        A running attempt goes on. Callers get `AttemptsExhausted` meanwhile. A skipped time of `cron` is not made up,
+        but a period of `every` can still run after the pause. This requires the admin role.
 
         Args:
             name: The name of the lock.

@@ -43,6 +43,7 @@ LIST_SIZES = Method(f"{_SERVICE}/ListSizes", pb.ListSizesRequest, pb.ListSizesRe
 LIST_RUNS = Method(f"{_SERVICE}/ListRuns", pb.ListRunsRequest, pb.ListRunsResponse, Repeat.READ)
 LIST_JOBS = Method(f"{_SERVICE}/ListPeriodicJobs", pb.ListPeriodicJobsRequest, pb.ListPeriodicJobsResponse, Repeat.READ)
 FORGET_RUN = Method(f"{_SERVICE}/ForgetRun", pb.ForgetRunRequest, pb.ForgetRunResponse, Repeat.BY_ID)
+DECLARE_JOBS = Method(f"{_SERVICE}/DeclareJobs", pb.DeclareJobsRequest, pb.DeclareJobsResponse, Repeat.SAFE)
 CANCEL_RUN = Method(f"{_SERVICE}/CancelRun", pb.CancelRunRequest, pb.CancelRunResponse, Repeat.BY_ID)
 PAUSE_JOB = Method(f"{_SERVICE}/PauseJob", pb.PauseJobRequest, pb.PauseJobResponse, Repeat.BY_ID)
 RESUME_JOB = Method(f"{_SERVICE}/ResumeJob", pb.ResumeJobRequest, pb.ResumeJobResponse, Repeat.BY_ID)

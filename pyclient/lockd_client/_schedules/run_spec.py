@@ -84,7 +84,7 @@ class RunSpec:
         self.overlaps: Final = overlaps
         """Whether the run shares its lock with those of other periods."""
         self.extra_run: Final = extra_run
-        """If this is a run in addition to the scheduled one, the label that is added to its key."""
+        """The label that is added to the key of a run in addition to the scheduled one. Such a run ignores a pause."""
 
     @property
     def length(self) -> int:
@@ -118,6 +118,7 @@ class RunSpec:
         message.max_attempts = self.attempts
         message.period_ms = 1000 * self.length
         message.overlap = self.overlaps
+        message.ignore_pause = bool(self.extra_run)
         if isinstance(self.schedule, Schedule):
             message.allowance_ms = milliseconds(self.overdue_after)
         elif self.schedule is not None:
@@ -126,12 +127,13 @@ class RunSpec:
             # The record must outlast the next period too, for hosts whose clocks are behind.
             message.keep_ms = milliseconds(min(KEEP_MAX_S, max(self.keep, DAY_S, left + scheduled.gap)))
             # The cluster needs the time of the next run to report the job as overdue.
-            message.schedule = _shortened(self.schedule.label)
+            message.schedule = shortened(self.schedule.label)
             message.due_in_ms, message.due_unix_ms = _within_limits(left), milliseconds(scheduled.period.end)
             message.allowance_ms = _within_limits(self.overdue_after or min(scheduled.gap / 2, ALLOWANCE_MAX_S))
 
 
-def _shortened(label: str) -> str:
+def shortened(label: str) -> str:
+    """Returns the label of a schedule as the cluster stores it."""
     text = " ".join(label.split()).encode()
     return (text if len(text) <= LABEL_BYTES_MAX else text[: LABEL_BYTES_MAX - 3] + b"...").decode(errors="ignore")
 

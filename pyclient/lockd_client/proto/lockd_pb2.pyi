@@ -97,6 +97,7 @@ class EventKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     EVENT_CANCELLED: _ClassVar[EventKind]
     EVENT_PAUSED: _ClassVar[EventKind]
     EVENT_RESUMED: _ClassVar[EventKind]
+    EVENT_UNCANCELLED: _ClassVar[EventKind]
 
 class GapReason(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -219,6 +220,7 @@ EVENT_ASKED: EventKind
 EVENT_CANCELLED: EventKind
 EVENT_PAUSED: EventKind
 EVENT_RESUMED: EventKind
+EVENT_UNCANCELLED: EventKind
 GAP_UNSPECIFIED: GapReason
 GAP_EXPIRED: GapReason
 GAP_MISSING: GapReason
@@ -418,7 +420,7 @@ class CycleLink(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class LockRequest(_message.Message):
-    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent", "key", "keep_ms", "max_attempts", "period_ms", "schedule", "due_in_ms", "due_unix_ms", "allowance_ms", "overlap")
+    __slots__ = ("name", "ttl_ms", "owner", "reason", "metadata", "request", "mode", "wants", "session_id", "agent", "wait_ms", "reentrant", "lock_delay_ms", "attempt", "take", "slots", "in_use", "global_agent", "key", "keep_ms", "max_attempts", "period_ms", "schedule", "due_in_ms", "due_unix_ms", "allowance_ms", "overlap", "ignore_pause")
     class MetadataEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -453,6 +455,7 @@ class LockRequest(_message.Message):
     DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
     OVERLAP_FIELD_NUMBER: _ClassVar[int]
+    IGNORE_PAUSE_FIELD_NUMBER: _ClassVar[int]
     name: str
     ttl_ms: int
     owner: str
@@ -480,7 +483,8 @@ class LockRequest(_message.Message):
     due_unix_ms: int
     allowance_ms: int
     overlap: bool
-    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: _Optional[bool] = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ..., overlap: _Optional[bool] = ...) -> None: ...
+    ignore_pause: bool
+    def __init__(self, name: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., owner: _Optional[str] = ..., reason: _Optional[str] = ..., metadata: _Optional[_Mapping[str, str]] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., mode: _Optional[_Union[Mode, str]] = ..., wants: _Optional[_Iterable[_Union[Want, _Mapping]]] = ..., session_id: _Optional[int] = ..., agent: _Optional[str] = ..., wait_ms: _Optional[int] = ..., reentrant: _Optional[bool] = ..., lock_delay_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., take: _Optional[int] = ..., slots: _Optional[int] = ..., in_use: _Optional[bool] = ..., global_agent: _Optional[bool] = ..., key: _Optional[str] = ..., keep_ms: _Optional[int] = ..., max_attempts: _Optional[int] = ..., period_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ..., overlap: _Optional[bool] = ..., ignore_pause: _Optional[bool] = ...) -> None: ...
 
 class LockResponse(_message.Message):
     __slots__ = ("outcome", "acquired", "token", "lease_remaining_ms", "holders", "clock_ms", "waited_ms", "queue_position", "cycle", "delayed_until_ms", "waiters", "count", "granted", "run")
@@ -768,20 +772,22 @@ class ListPeriodicJobsResponse(_message.Message):
     def __init__(self, jobs: _Optional[_Iterable[_Union[PeriodicJob, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class ForgetRunRequest(_message.Message):
-    __slots__ = ("name", "key", "job", "request", "prefix", "after")
+    __slots__ = ("name", "key", "job", "request", "prefix", "after", "owner")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     JOB_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
     name: str
     key: str
     job: bool
     request: RequestId
     prefix: str
     after: str
-    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., job: _Optional[bool] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ...) -> None: ...
+    owner: str
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., job: _Optional[bool] = ..., request: _Optional[_Union[RequestId, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., owner: _Optional[str] = ...) -> None: ...
 
 class ForgetRunResponse(_message.Message):
     __slots__ = ("forgotten", "run", "clock_ms", "count", "kept", "next")
@@ -876,6 +882,38 @@ class ResumeJobResponse(_message.Message):
     job: PeriodicJob
     clock_ms: int
     def __init__(self, resumed: _Optional[bool] = ..., job: _Optional[_Union[PeriodicJob, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class JobDeclaration(_message.Message):
+    __slots__ = ("name", "schedule", "due_in_ms", "due_unix_ms", "gap_ms", "allowance_ms")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    SCHEDULE_FIELD_NUMBER: _ClassVar[int]
+    DUE_IN_MS_FIELD_NUMBER: _ClassVar[int]
+    DUE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    GAP_MS_FIELD_NUMBER: _ClassVar[int]
+    ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    schedule: str
+    due_in_ms: int
+    due_unix_ms: int
+    gap_ms: int
+    allowance_ms: int
+    def __init__(self, name: _Optional[str] = ..., schedule: _Optional[str] = ..., due_in_ms: _Optional[int] = ..., due_unix_ms: _Optional[int] = ..., gap_ms: _Optional[int] = ..., allowance_ms: _Optional[int] = ...) -> None: ...
+
+class DeclareJobsRequest(_message.Message):
+    __slots__ = ("jobs",)
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.RepeatedCompositeFieldContainer[JobDeclaration]
+    def __init__(self, jobs: _Optional[_Iterable[_Union[JobDeclaration, _Mapping]]] = ...) -> None: ...
+
+class DeclareJobsResponse(_message.Message):
+    __slots__ = ("refused", "why_refused", "clock_ms")
+    REFUSED_FIELD_NUMBER: _ClassVar[int]
+    WHY_REFUSED_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    refused: _containers.RepeatedScalarFieldContainer[str]
+    why_refused: str
+    clock_ms: int
+    def __init__(self, refused: _Optional[_Iterable[str]] = ..., why_refused: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
     __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms", "unused", "lost")

@@ -152,6 +152,11 @@ class LockServiceStub:
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobResponse.FromString,
                 _registered_method=True)
+        self.DeclareJobs = channel.unary_unary(
+                '/lockd.v1.LockService/DeclareJobs',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsResponse.FromString,
+                _registered_method=True)
         self.OpenSession = channel.unary_unary(
                 '/lockd.v1.LockService/OpenSession',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.OpenSessionRequest.SerializeToString,
@@ -368,7 +373,8 @@ class LockServiceServicer:
 
     def PauseJob(self, request, context):
         """Keeps all hosts from starting a scheduled job for a while. A running attempt goes on, and the runs that are
-        requested meanwhile are skipped for good. Requires the admin role for the name.
+        requested meanwhile are skipped. Only one with a period can run after the pause. Requires the admin role for
+        the name.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -376,6 +382,14 @@ class LockServiceServicer:
 
     def ResumeJob(self, request, context):
         """Ends the pause of a scheduled job early. Requires the admin role for the name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def DeclareJobs(self, request, context):
+        """Makes scheduled jobs known before they run, so that they are listed, can be paused and can become overdue. A job
+        that exists gets the new schedule or allowance, if either has changed. It is safe to repeat this call.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -572,6 +586,11 @@ def add_LockServiceServicer_to_server(servicer, server):
                     servicer.ResumeJob,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.ResumeJobResponse.SerializeToString,
+            ),
+            'DeclareJobs': grpc.unary_unary_rpc_method_handler(
+                    servicer.DeclareJobs,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsResponse.SerializeToString,
             ),
             'OpenSession': grpc.unary_unary_rpc_method_handler(
                     servicer.OpenSession,
@@ -1205,6 +1224,33 @@ class LockService:
             '/lockd.v1.LockService/ResumeJob',
             lockd__client_dot_proto_dot_lockd__pb2.ResumeJobRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.ResumeJobResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def DeclareJobs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/DeclareJobs',
+            lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -6,8 +6,9 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from lockd.machine import attempts, jobs, locking
+from lockd.machine import attempts, jobs, locking, runs
 from lockd.machine import commands as c
+from lockd.machine.constants import VERSION
 from lockd.machine.dedup import record_release
 from lockd.machine.outcomes import EventKind, NotHeld, Outcome, Released
 from lockd.machine.state import State
@@ -130,6 +131,73 @@ def waiters_ignore_a_pause() -> Off:
         yield
 
 
+@contextlib.contextmanager
+def a_repeated_declaration_postpones_the_report() -> Off:
+    """A scheduler that restarts makes its jobs expected at their next time, so that missed runs are never reported."""
+    reschedule = jobs.reschedule
+
+    def postponing(state: State, declaration: c.Declaration, unix_ms: int) -> None:
+        job = state.jobs[declaration.name]
+        reschedule(state, declaration, unix_ms)
+        if job.schedule == declaration.schedule:
+            state.put_job(replace(state.jobs[job.name], expected=jobs._declared_due(state, declaration)))
+
+    with patch.object(jobs, "reschedule", postponing):
+        yield
+
+
+@contextlib.contextmanager
+def an_edited_schedule_is_ignored() -> Off:
+    """A declaration only creates jobs, so that an edited one is still expected at its old time."""
+    with patch.object(jobs, "reschedule", lambda _state, _declaration, _unix_ms: None):
+        yield
+
+
+@contextlib.contextmanager
+def a_first_run_is_expected_with_the_second() -> Off:
+    """A first run that hangs is not overdue until after the second is due."""
+    with patch.object(jobs, "FIRST_RUNS", VERSION + 1):
+        yield
+
+
+@contextlib.contextmanager
+def a_skipped_period_stays_skipped() -> Off:
+    """One request during a short pause costs a job its whole period."""
+    with patch.object(attempts, "reopen", lambda _state, _command: None):
+        yield
+
+
+@contextlib.contextmanager
+def a_run_by_hand_obeys_a_pause() -> Off:
+    """A run that a person has asked for is skipped like any other."""
+    with patch.object(locking, "PAUSE_EXCEPTIONS", VERSION + 1):
+        yield
+
+
+@contextlib.contextmanager
+def anyone_undoes_a_cancellation() -> Off:
+    """The identity that ran the work can forget a run that an admin has cancelled."""
+    may_forget = runs._may_forget
+
+    def unguarded(state: State, command: c.ForgetRun, run: Run) -> bool:
+        return may_forget(state, command, replace(run, cancelled=None))
+
+    with patch.object(runs, "_may_forget", unguarded):
+        yield
+
+
+@contextlib.contextmanager
+def a_cancellation_is_undone_silently() -> Off:
+    """Forgetting a cancelled run is no event, so the history does not show it."""
+    remove = runs._remove
+
+    def silent(txn: Transaction, command: c.ForgetRun, run: Run) -> None:
+        remove(txn, command, replace(run, cancelled=None))
+
+    with patch.object(runs, "_remove", silent):
+        yield
+
+
 RUNS = {
     "expired-hold-succeeds": (an_expired_hold_records_success, 3),
     "success-in-two-steps": (success_takes_two_steps, 3),
@@ -140,5 +208,12 @@ RUNS = {
     "cancelled-run-retried": (a_cancelled_run_is_retried, 3),
     "requests-ignore-pause": (new_requests_ignore_a_pause, 3),
     "waiters-ignore-pause": (waiters_ignore_a_pause, 3),
+    "declaration-postpones-report": (a_repeated_declaration_postpones_the_report, 3),
+    "edited-schedule-ignored": (an_edited_schedule_is_ignored, 3),
+    "first-run-expected-late": (a_first_run_is_expected_with_the_second, 3),
+    "period-stays-skipped": (a_skipped_period_stays_skipped, 3),
+    "manual-run-obeys-pause": (a_run_by_hand_obeys_a_pause, 3),
+    "anyone-undoes-cancel": (anyone_undoes_a_cancellation, 3),
+    "cancel-undone-silently": (a_cancellation_is_undone_silently, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

@@ -25,6 +25,7 @@ from lockd.raft import codec
 from lockd.raft.journal import NO_OP
 from lockd.raft.pipeline import Pipeline
 from tests.suites.simulation.client import HASTY_SEEDS, Operator, SimClient
+from tests.suites.simulation.interventions import one_admin
 from tests.suites.simulation.library import simulated_library
 from tests.suites.simulation.mistakes import Mistakes
 from tests.suites.simulation.modes_client import ModesClient, SizeOperator
@@ -630,6 +631,7 @@ def run_simulation(
         with (
             tiny_limits(seed),
             hasty_clients,
+            one_admin(),
             _hasty_transfers(),
             patch.object(Pipeline, "_gap_s", gap),
             simulated_library(simulation.world, simulation.network),

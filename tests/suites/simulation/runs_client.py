@@ -11,12 +11,15 @@ from lockd_client import (
     AttemptsExhausted,
     HoldBusy,
     OutcomeUnknown,
+    PermissionDenied,
     RunRecord,
     SuccessNotRecorded,
 )
+from lockd_client._holds.lock_spec import LockSpec
+from lockd_client._schedules.run_spec import RunSpec
 from lockd_client.proto import lockd_pb2 as pb
 from tests.suites.simulation.client import SimClient
-from tests.suites.simulation.interventions import BRIEF, LASTING
+from tests.suites.simulation.interventions import ADMIN, BRIEF, BY_HAND, LASTING
 from tests.suites.simulation.modes_client import ModesClient
 from tests.suites.simulation.network import Network
 from tests.suites.simulation.python_client import LONG_TTL, SHORT_TTLS, LockBelief
@@ -24,6 +27,7 @@ from tests.suites.simulation.referee import Referee, Violation
 from tests.suites.simulation.world import World
 
 SCHEDULES: tuple[dict[str, Any], ...] = ({"every": 1, "keep": 2}, {"every": 2, "keep": 4}, {"cron": "* * * * *"})
+NEVER_RUN = "a/declared"
 
 
 class Ledger:
@@ -72,11 +76,14 @@ class RunsClient(ModesClient):
         options: dict[str, Any] = {"ttl": rng.choice((LONG_TTL, *SHORT_TTLS)), "attempts": rng.choice((None, 1, 2, 3))}
         if rng.random() < 0.6:
             return self._client.run_lock(LASTING, key, **options)
+        if rng.random() < 0.15:
+            run = RunSpec(None, every=1, timezone="UTC", keep=2, attempts=options["attempts"], extra_run=BY_HAND)
+            return self._client._lock(LockSpec(names=((BRIEF, False),), ttl=options["ttl"], run=run), independent=False)
         if rng.random() < 0.6:
             return self._client.run_lock(BRIEF, timezone="UTC", **rng.choice(SCHEDULES), **options)
         if rng.random() < 0.5:
             async with self._trying(3):
-                with suppress(HoldBusy):  # The work is running.
+                with suppress(HoldBusy, PermissionDenied):  # The work is running, or was cancelled.
                     self._referee.counts["runs forgotten"] += await self._client.forget_run(BRIEF, key)
         return self._client.run_lock(BRIEF, key, keep=rng.choice((0.001, 1)), **options)
 
@@ -114,7 +121,7 @@ class RunsClient(ModesClient):
 
 
 class RunOperator(SimClient):
-    """An operator who now and then cancels the newest run of a lock, or pauses or resumes the scheduled job."""
+    """An operator who cancels and forgets runs, and declares, pauses, resumes and forgets scheduled jobs."""
 
     def __init__(self, world: World, network: Network, referee: Referee) -> None:
         super().__init__(world, network, referee, "run operator")
@@ -134,14 +141,32 @@ class RunOperator(SimClient):
                 )
             elif choice < 0.4:
                 await self._send("ResumeJob", pb.ResumeJobRequest(name=BRIEF))
+            elif choice < 0.5:
+                await self._send("ForgetRun", pb.ForgetRunRequest(name=rng.choice((BRIEF, NEVER_RUN)), job=True))
             else:
                 page = await self._ask_once("ListRuns", pb.ListRunsRequest(name=rng.choice((LASTING, BRIEF)), limit=1))
                 for run in page.message.runs if page else ():
                     await self._send("CancelRun", pb.CancelRunRequest(name=run.name, key=run.key, reason="it hangs"))
+                    if run.name == BRIEF:
+                        owner = rng.choice((ADMIN, "someone else"))
+                        await self._send("ForgetRun", pb.ForgetRunRequest(name=BRIEF, key=run.key, owner=owner))
+            if rng.random() < 0.5:
+                await self._ask("DeclareJobs", pb.DeclareJobsRequest(jobs=map(self._declaration, (BRIEF, NEVER_RUN))))
         self.threads = 0
         self.is_done = True
 
-    async def _send(self, method: str, ask: pb.CancelRunRequest | pb.PauseJobRequest | pb.ResumeJobRequest) -> None:
+    def _declaration(self, name: str) -> pb.JobDeclaration:
+        rng = self._rng
+        return pb.JobDeclaration(
+            name=name,
+            schedule=rng.choice(("* * * * * UTC", "@daily")),
+            due_in_ms=rng.choice((0, 1_000, 60_000)),
+            due_unix_ms=rng.choice((1, 2)),
+            gap_ms=60_000,
+            allowance_ms=rng.choice((0, 500)),
+        )
+
+    async def _send(self, method: str, ask: Any) -> None:
         ask.request.CopyFrom(self._request())
         self._tell(ask.request)
         await self._ask(method, ask)

@@ -1,0 +1,97 @@
+"""Tells the cluster about the scheduler's jobs, so that it lists and watches them before they have run."""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import cache
+
+from lockd.cron.connection import Connection, describe_error
+from lockd.cron.log import Log
+from lockd.cron.timetable import Due, Timetable
+from lockd.wording import counted
+from lockd_client import AsyncLockdClient, InvalidArgument, LockdError, Unsupported
+from lockd_client._rpc import runs
+from lockd_client._schedules.cron import CronSchedule, Occurrence
+from lockd_client._schedules.run_spec import KEEP_MAX_S, shortened
+from lockd_client.clock import unix_time
+
+RETRY_S = 60.0
+"""The jobs that the cluster has not accepted are declared again after this long."""
+
+_OLDER_NODES = "This needs lockd 0.21 on all nodes, without LOCKD_MAX_MACHINE_VERSION."
+
+
+class Declarer:
+    """Declares the jobs of a timetable in the background. No run waits for that."""
+
+    def __init__(self, timetable: Timetable, connection: Connection, log: Log) -> None:
+        self._timetable = timetable
+        self._connection = connection
+        self._log = log
+        self._task: asyncio.Task[None] | None = None
+        self._refused: set[str] = set()
+        self._retry: asyncio.TimerHandle | None = None
+
+    def poll(self) -> None:
+        """Starts to declare the jobs that are new or have changed, unless it is still busy with others."""
+        if (self._task is None or self._task.done()) and (upcoming := self._timetable.take_undeclared()):
+            self._task = asyncio.create_task(self._declare(upcoming))
+
+    def stop(self) -> None:
+        if self._task:
+            self._task.cancel()
+
+    async def _declare(self, upcoming: Sequence[Due]) -> None:
+        problems: dict[str, str] = {}
+        try:
+            async with self._connection.client() as client:
+                for start in range(0, len(upcoming), runs.DECLARATIONS_MAX):
+                    problems |= await _send(client, upcoming[start : start + runs.DECLARATIONS_MAX])
+        except LockdError as error:
+            problem = _OLDER_NODES if isinstance(error, Unsupported) else describe_error(error)
+            problems = {due.job.name: problem for due in upcoming}
+        self._report({due.job.name for due in upcoming}, problems)
+        if problems and self._retry is None:
+            self._retry = asyncio.get_running_loop().call_later(RETRY_S, self._try_again)
+
+    def _try_again(self) -> None:
+        self._retry = None
+        self._refused &= self._timetable.jobs.keys()
+        self._timetable.declare_again(self._refused)
+
+    def _report(self, names: set[str], problems: dict[str, str]) -> None:
+        """Warns of each job only once, and says when the cluster has accepted it after all."""
+        accepted = (names & self._refused) - problems.keys()
+        if new := [name for name in problems if name not in self._refused]:
+            which = new[0] if len(new) == 1 else f"{new[0]} and {counted(len(new) - 1, 'other job')}"
+            self._log.say(
+                f"warning: cannot declare {which}, and keeps trying. Jobs are still started, but a new one is not "
+                f"listed or watched before its first run: {problems[new[0]]}"
+            )
+        if accepted:
+            self._log.say(f"has now declared {counted(len(accepted), 'job')}")
+        self._refused = (self._refused - accepted) | problems.keys()
+
+
+async def _send(client: AsyncLockdClient, upcoming: Sequence[Due]) -> dict[str, str]:
+    """Declares some jobs, and returns why the cluster has refused each one that it has."""
+    following = cache(CronSchedule.next)  # Many jobs share a schedule.
+    try:
+        flow = runs.declare_jobs([_declaration(due, following) for due in upcoming])
+        return await client._transport.run(flow)  # noqa: SLF001 - this call is not public
+    except InvalidArgument as error:  # One bad name must not keep the others out.
+        if len(upcoming) == 1:
+            return {upcoming[0].job.name: str(error)}
+        half = len(upcoming) // 2
+        return await _send(client, upcoming[:half]) | await _send(client, upcoming[half:])
+
+
+def _declaration(due: Due, following: Callable[[CronSchedule, int], Occurrence]) -> runs.Declaration:
+    job, moment = due.job, due.time.moment
+    return runs.Declaration(
+        name=job.name,
+        schedule=shortened(job.schedule.label),
+        due_at=moment,
+        due_in=min(KEEP_MAX_S, max(0.0, moment - unix_time())),
+        gap=min(KEEP_MAX_S, following(job.schedule, moment).moment - moment),
+        allowance=job.options.overdue_after or 0.0,
+    )
