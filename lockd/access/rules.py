@@ -41,7 +41,7 @@ from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
 from lockd.machine.validation import is_period
-from lockd.machine.versions import DECLARATIONS, INTERVENTIONS
+from lockd.machine.versions import DECLARATIONS
 from lockd.machine.wants import TREE_MODES
 
 AGENT_BYTES_MAX = 128
@@ -584,13 +584,7 @@ _READING = partial(Rule, role=Role.READ, is_read_only=True)
 _GIVING_UP = partial(Rule, role=Role.LOCK, has_priority=True, is_recorded=True, may_use_reserve=_always)
 _OPERATOR = partial(Rule, role=Role.ADMIN, unrestricted_only=True)
 _INTERVENING = partial(
-    Rule,
-    role=Role.ADMIN,
-    names=_named,
-    has_priority=True,
-    is_recorded=True,
-    may_use_reserve=_always,
-    version=INTERVENTIONS,
+    Rule, role=Role.ADMIN, names=_named, has_priority=True, is_recorded=True, may_use_reserve=_always
 )
 _PREFIX_PAGE = _READING(check=check_prefix_page, names=lambda command, _state: (command.prefix,))
 

@@ -15,7 +15,7 @@ def status(id: int) -> Status:
     return Status(
         node_id=id, version="1.0", role="leader" if id == 1 else "follower", leader_id=1, leader_address="db1:2080",
         term=1, epoch=1, clock_ms=1, commit_index=9000, applied_index=9000, first_log_index=1, last_log_index=9000,
-        held_locks=1, request_records=1, machine_version=12, peers=peers, unix_time=1000.0, disk_free=50 * GIB,
+        held_locks=1, request_records=1, machine_version=13, peers=peers, unix_time=1000.0, disk_free=50 * GIB,
         disk_size=100 * GIB, write_time=0.002, write_time_max=0.03, state_bytes=1, state_bytes_max=100,
     )  # fmt: skip
 

@@ -6,11 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from lockd_client import AsyncLockdClient, LockdClient, Unsupported
+from lockd_client import AsyncLockdClient, LockdClient
 from lockd_client._ensembl import resources
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.command import run
-from tests.client.fake_node import FakeNode
 from tests.support.cluster import Cluster, running
 from tests.support.node import running as running_node
 
@@ -87,16 +86,3 @@ async def test_client_returns_every_waiter():
             await node.waiters("a", HOLDERS)
             assert [each.position async for each in client.waiters()] == list(range(HOLDERS))
             assert [each.position for each in (await client.get("a", limit=None)).waiters] == list(range(HOLDERS))
-
-
-def test_list_that_an_older_node_has_cut_is_never_taken_for_the_whole(caplog, monkeypatch):
-    page = [pb.Holder(name="a", token=n + 1) for n in range(1000)]
-    with FakeNode() as node, LockdClient(node.endpoint) as client:
-        monkeypatch.setattr(node, "_islocked", lambda _: pb.IsLockedResponse(is_locked=True, holders=page[:32]))
-        monkeypatch.setattr(node, "_get", lambda _: pb.GetResponse(holders=page, holders_count=1001))
-        monkeypatch.setattr(node, "_list", lambda _: pb.ListResponse(holders=page))
-        with pytest.raises(Unsupported, match="'a' has 1001 holders"):
-            client.holders("a")
-        assert client.get("a", limit=None).holders_count == 1001
-        assert len(list(client.list())) == 1000
-    assert "'a' may have more than the 1000 holders that are listed" in caplog.text

@@ -134,15 +134,15 @@ def test_info_shows_holders_waiters_and_the_lock_delay(node: FakeNode, monkeypat
         holders=[holder],
         waiters=[waiter("a", 0, "bob", until_ms=1_030_000), waiter("a", 1, "eve", mode=lockd_pb2.SHARED, reason="me")],
         holders_count=1,
-        waiters_count=7,
+        waiters_count=2,
         delayed_until_ms=1_001_500,
         clock_ms=1_000_000,
     )
     monkeypatch.setattr(node, "_get", lambda _: answer)
     shown = run(node, "info", "a")
-    assert (shown.exit_code, shown.stderr) == (0, "only 2 of 7 are shown, because the node is older than 0.19\n")
+    assert (shown.exit_code, shown.stderr) == (0, "")
     assert shown.stdout.splitlines() == [
-        "a: held, 7 waiters, lock delay for another 1.5s",
+        "a: held, 2 waiters, lock delay for another 1.5s",
         "",
         "Holders",
         "  TOKEN  OWNER  AGE    REMAINING  SESSION  COUNT  LOCKS  METADATA",
@@ -164,7 +164,7 @@ def test_info_shows_holders_waiters_and_the_lock_delay(node: FakeNode, monkeypat
     assert refused[1].endswith(": token 5, expires in 12s unless its session is kept alive, one of 3 locks")
     assert refused[2:] == [
         "a is blocked by a lock delay for another 1.5s",
-        "a has 7 waiters",
+        "a has 2 waiters",
     ]
 
 
@@ -252,8 +252,11 @@ def test_status_shows_a_row_for_each_node(node: FakeNode) -> None:
         options = [part for each in (node.endpoint, second.endpoint, NOWHERE) for part in ("--endpoint", each)]
         result = run(None, "status", *options)
     rows = [line.split() for line in result.stdout.splitlines()]
-    assert " ".join(rows[0]) == "NODE ADDRESS ROLE LEADER TERM APPLIED CLOCK LOCKS WAITERS SESSIONS LINK VERSION"
+    assert (
+        " ".join(rows[0]) == "NODE ADDRESS ROLE LEADER TERM APPLIED CLOCK LOCKS WAITERS SESSIONS LINK MACHINE VERSION"
+    )
     assert [rows[1].pop(), rows[2].pop()] == ["0.1.0", "0.1.0"]
+    assert [rows[1].pop(), rows[2].pop()] == ["13", "13"]
     assert rows[1] == ["1", node.endpoint, "leader", "1", "3", "17", "16m40s", "0", "0", "0", "down", "to", "3"]
     assert rows[2] == ["2", second.endpoint, "follower", "1", "3", "17", "16m40s", "0", "0", "0", "-"]
     assert rows[3][:4] == ["?", NOWHERE, "no", "answer"]

@@ -65,7 +65,7 @@ class Bench:
             "clock_ms": 1000,
             "node_id": 1,
             "leader_id": 1,
-            "machine_version": 12,
+            "machine_version": 13,
             "cluster_id": "c" * 16,
         }
         peers = [lockd_pb2.Peer(address=each, connected=True) for each in self.engine.links.picker.endpoints]

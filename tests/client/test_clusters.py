@@ -36,13 +36,13 @@ DOWN, SILENT = "down", "silent"
 def node(cluster_id: str, *, up: str = "", down: str = "", **fields: Any) -> pb.StatusResponse:
     """Return a node's status. `up` and `down` are its peers, as letters that stand for endpoints."""
     peers = [pb.Peer(address=f"{each}:1", connected=each in up) for each in up + down]
-    usual = {"node_id": 1, "leader_id": 1, "clock_ms": 1000, "machine_version": 12}
+    usual = {"node_id": 1, "leader_id": 1, "clock_ms": 1000, "machine_version": 13}
     merged: dict[str, Any] = usual | fields
     return pb.StatusResponse(cluster_id=cluster_id, peers=peers, **merged)
 
 
 def old_node() -> pb.StatusResponse:
-    return node(A, machine_version=11, version="0.11.0")
+    return node(A, machine_version=12, version="0.19.0")
 
 
 def restored(cluster_id: str, *ancestors: str, **fields: Any) -> pb.StatusResponse:
@@ -333,9 +333,9 @@ def test_lease_from_a_restored_cluster_is_lost_when_the_client_switches_to_the_o
 # ---- old nodes
 
 
-def test_client_sends_nothing_to_nodes_older_than_0_12_and_names_the_upgrade_step():
+def test_client_sends_nothing_to_nodes_older_than_0_20_and_names_the_upgrade_step():
     world = World(old_node(), old_node(), DOWN)
-    with pytest.raises(Unsupported, match=r"runs lockd 0\.11\.0.*Stop all nodes and upgrade them together"):
+    with pytest.raises(Unsupported, match=r"runs lockd 0\.19\.0.*Upgrade the cluster first"):
         world.locks_at()
     assert world.served == []
 

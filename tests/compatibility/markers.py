@@ -1,18 +1,9 @@
 """Chooses the releases that the gate tests. `.ci/run --all` tests every release."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
-import pytest
-
-from tests.compatibility.released import NEWEST
 from tests.support.tiers import mostly_long
-
-
-def long_unless_newest(commits: Iterable[str]) -> list[Any]:
-    """Returns cases for `parametrize`, which are marked as `long` except for the newest release."""
-    long = pytest.mark.long("runs an older release")
-    return [pytest.param(commit, marks=() if commit == NEWEST else long) for commit in commits]
 
 
 def long_unless_oldest_or_newest(cases: Sequence[Any]) -> list[Any]:

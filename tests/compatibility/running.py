@@ -29,13 +29,13 @@ def environment(cluster: Cluster) -> dict[str, str]:
     return {**cluster.environment(), "LOCKD_CONFIG": os.devnull}
 
 
-def run(kind: str, cluster: Cluster, under: list[str], *options: str) -> list[str]:
+def run(kind: str, cluster: Cluster, under: list[str]) -> list[str]:
     """Runs a program against the cluster.
 
     It returns the path of the code that the program imported, followed by the client's names that it did not use.
     """
     pki = cluster.secured.folder
-    arguments = [cluster.nodes[1].endpoint, str(pki / "ca.crt"), str(pki / "admin.token"), *options]
+    arguments = [cluster.nodes[1].endpoint, str(pki / "ca.crt"), str(pki / "admin.token")]
     ended = subprocess.run(
         [*under, sys.executable, "-W", "error", str(PROGRAMS / f"{kind}.py"), *arguments],
         capture_output=True,

@@ -10,7 +10,6 @@ import pytest
 
 from lockd.machine.constants import VERSION
 from lockd.machine.versions import BASELINE, LIMIT_VARIABLE
-from lockd_client import Unsupported
 from tests.cli.command import run
 from tests.compatibility import rich
 from tests.compatibility.data import cluster_for, wire_to
@@ -23,8 +22,7 @@ from tests.compatibility.data_checks import (
     schedules_go_on,
     stops_go_on,
 )
-from tests.compatibility.markers import long_unless_newest
-from tests.compatibility.released import OLDEST_PEER, as_released, distinct_releases
+from tests.compatibility.released import NEWEST, as_released
 from tests.compatibility.wire import everything
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -71,23 +69,9 @@ class Fleet:
                 assert everything(wire, ()) | {"delays": {}} == self.state, f"node {id} tells something else"
 
 
-def interventions_are_refused(cluster: Cluster) -> None:
-    """Checks what an operator is told by node 1, which is upgraded, and by node 2, which is not."""
-    for id in (1, 2):
-        with cluster.client(id, timeout=TIMEOUT_S) as client:
-            job = client.periodic_jobs()[0]
-            with pytest.raises(Unsupported, match="[Uu]pgrade"):
-                client.pause_job(job.name, 60, reason="repairs")
-            with pytest.raises(Unsupported, match="[Uu]pgrade"):
-                client.cancel_run(job.name, job.last_attempt.key, reason="it hangs")
-
-
 @pytest.mark.external
-@pytest.mark.parametrize("commit", long_unless_newest(distinct_releases()))
-def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
-    commit: str, tmp_path: Path, code_of: Callable[[str], Path]
-):
-    code = code_of(commit)
+def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(tmp_path: Path, code_of: Callable[[str], Path]):
+    code = code_of(NEWEST)
     released = {1, 2, 3}
     with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
         cluster.start()
@@ -101,7 +85,6 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
             fleet.change(1, to_released=False)
             for leader in (1, 2):
                 cluster.make_leader(leader)
-                interventions_are_refused(cluster)
                 fleet.work()
             fleet.change(2, to_released=False, loses_disk=True)
             for id in (2, 1):
@@ -121,17 +104,17 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(
             interventions_stay_in_force(wire, found)
 
 
-@pytest.mark.long("runs an older release")
+@pytest.mark.long("restarts five nodes of the previous release twice")
 @pytest.mark.external
 def test_follower_serves_nothing_and_says_why_while_an_earlier_leader_keeps_an_old_machine_version(
     tmp_path: Path, code_of: Callable[[str], Path]
 ):
-    """An upgrade to version 12 is unfinished here, because node 5 is down."""
-    code = as_released(code_of(OLDEST_PEER))
-    under = {id: [*code, f"{LIMIT_VARIABLE}=11"] for id in range(1, 6)}
+    """An upgrade to the previous release is unfinished here, because node 5 is down."""
+    code = as_released(code_of(NEWEST))
+    under = {id: [*code, f"{LIMIT_VARIABLE}={BASELINE - 1}"] for id in range(1, 6)}
     with Cluster(tmp_path, 5, under=lambda id: under[id]) as cluster:
         cluster.start()
-        eventually(lambda: [status.version_in_force for status in cluster.statuses().values()] == [11] * 5)
+        eventually(lambda: [each.version_in_force for each in cluster.statuses().values()] == [BASELINE - 1] * 5)
         cluster.stop(*under)
         under |= dict.fromkeys(under, code)
         cluster.start(1, 2, 3, 4)

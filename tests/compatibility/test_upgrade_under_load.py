@@ -8,8 +8,7 @@ import pytest
 from lockd.machine.constants import VERSION
 from tests.cli.command import run
 from tests.compatibility.data import Kept, cluster_for
-from tests.compatibility.markers import long_unless_newest
-from tests.compatibility.released import NEWEST, OLDEST_PEER, as_released
+from tests.compatibility.released import NEWEST, as_released
 from tests.integration.checks import held_through
 from tests.integration.scenarios import take
 from tests.support.cluster import Cluster
@@ -56,11 +55,10 @@ class Upgrade:
 
 
 @pytest.mark.external
-@pytest.mark.parametrize("commit", long_unless_newest([OLDEST_PEER, NEWEST]))
 def test_rolling_upgrade_and_downgrade_under_load_keep_all_locks(
-    commit: str, tmp_path: Path, code_of: Callable[[str], Path]
+    tmp_path: Path, code_of: Callable[[str], Path]
 ) -> None:
-    code, released, kept = code_of(commit), {1, 2, 3}, Kept(commit, "three-nodes")
+    code, released, kept = code_of(NEWEST), {1, 2, 3}, Kept(NEWEST, "three-nodes")
     with cluster_for("three-nodes", tmp_path, under=lambda id: as_released(code) if id in released else []) as cluster:
         kept.unpack(cluster)
         cluster.start()

@@ -10,7 +10,7 @@ from lockd.machine import jobs
 from lockd.machine import outcomes as o
 from lockd.machine.constants import DAY_MS, JOB_KEEP_MS
 from lockd.machine.tables import Run
-from lockd.machine.versions import BASELINE, GUARDED_CANCELLATIONS, INTERVENTIONS, PAUSE_EXCEPTIONS
+from lockd.machine.versions import GUARDED_CANCELLATIONS, INTERVENTIONS, PAUSE_EXCEPTIONS
 from tests.machine.driver import Machine, again, call, client_key, free_key, lock, request, take_over, unlock
 
 HOUR_MS = 3_600_000
@@ -216,7 +216,7 @@ def test_paused_job_neither_expires_nor_can_be_forgotten():
 
 
 def test_job_is_stored_as_before_until_version_13_is_in_force():
-    m = Machine(version=BASELINE)
+    m = Machine(version=INTERVENTIONS - 1)
     limited: dict[str, Any] = daily("mon") | {"once": c.Once("mon", DAY_MS, max_attempts=3)}
     m.hold("a", **limited)
     assert m.state.jobs["a"].gap_ms == 0

@@ -17,7 +17,6 @@ import yaml
 from lockd.config import Flags, load
 from lockd.config.cluster_file import parse, read_cluster
 from tests.conventions.sources import ROOT
-from tests.support.examples import blocks, section
 from tests.support.ports import free_port
 from tests.support.servers import serving
 
@@ -81,22 +80,6 @@ def test_new_pod_is_not_ready_until_dns_caches_have_dropped_its_old_address() ->
     """Kubernetes configures CoreDNS to cache answers for 30 seconds."""
     (container,) = kubernetes()["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     assert container["readinessProbe"]["initialDelaySeconds"] > 30
-
-
-@pytest.mark.parametrize(
-    ("status", "changes"),
-    [('"version_in_force": 11,', ["LOCKD_MAX_MACHINE_VERSION=11"]), ("", [])],
-    ids=["pod answers", "pod is down"],
-)
-def test_kubernetes_upgrade_holds_the_version_that_a_pod_reports_or_fails(tmp_path, status, changes):
-    place = "operations/upgrading.md", "Holding the machine version"
-    (hold,) = re.findall(r"\| hold the machine version \| `(.+)`", section(*place))
-    stand_ins = 'kubectl() { case $3 in exec) echo "$STATUS" ;; set) echo "$6" ;; esac; }'
-    script = "\n".join([stand_ins, blocks(*place, "sh")[-1], hold])
-    env = {"PATH": os.defpath, "STATUS": status}
-    done = subprocess.run(["sh", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True)
-    assert done.stdout.split() == changes
-    assert (done.returncode == 0) == bool(changes)
 
 
 @pytest.mark.slow

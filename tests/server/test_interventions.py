@@ -6,7 +6,6 @@ import pytest
 from structlog.testing import capture_logs
 
 from lockd.machine.constants import DAY_MS
-from lockd.machine.versions import BASELINE
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
 from tests.server.modes import AUTH, LEAD, OPS, TEAM, TTL_MS
@@ -91,17 +90,6 @@ async def test_job_is_paused_and_resumed_over_http():
 async def test_invalid_intervention_is_refused_with_its_cause(method, change, expected):
     async with running() as node:
         assert expected in (await refused(node, method, **CALLS[method] | change)).message
-
-
-async def test_interventions_are_refused_and_change_nothing_while_the_version_is_held_back():
-    async with running(max_machine_version=BASELINE) as node:
-        await node.call("Lock", **DAILY)
-        for method, fields in CALLS.items():
-            refusal = await refused(node, method, **fields)
-            assert refusal.reason == "OLDER_NODES"
-            assert "until all its nodes are upgraded" in refusal.message
-        (job,) = (await node.call("ListPeriodicJobs")).jobs
-    assert (job.paused, job.last_attempt.held, job.last_attempt.is_final) == (False, True, False)
 
 
 async def test_admin_with_prefixes_can_intervene_only_under_them():

@@ -7,7 +7,6 @@ from typing import Any
 
 import grpc
 import pytest
-from msgspec.structs import replace
 
 from lockd.config import Auth, DeclaredToken
 from lockd.machine import outcomes as o
@@ -108,20 +107,6 @@ async def test_no_holder_is_skipped_if_earlier_ones_release_between_pages(ask):
                 seen.append(holder.token)
                 await node.unlock(token=holder.token)
         assert seen == tokens
-
-
-@pytest.mark.parametrize("ask", [{"method": "Get", "name": "a"}, {"method": "List"}], ids=["Get", "List"])
-async def test_pages_advance_although_an_older_leader_drops_their_place(ask, monkeypatch):
-    def forwarded(calls, commands, *rest):
-        return submit_all(calls, [replace(command, resume=()) for command in commands], *rest)
-
-    async with running() as node:
-        tokens = [(await node.lock("a", mode=pb.SHARED)).token for _ in range(3)]
-        submit_all = type(node.replica.calls).submit_all
-        monkeypatch.setattr(type(node.replica.calls), "submit_all", forwarded)
-        first = await node.call(**ask, limit=2)
-        second = await node.call(**ask, limit=2, after=first.next)
-        assert [holder.token for holder in (*first.holders, *second.holders)] == tokens
 
 
 @pytest.mark.parametrize("after", ["a", "\x1f1.2.3", "\x1f1.2.3." + "9" * 30, "a\x1f1.2.3.4"])

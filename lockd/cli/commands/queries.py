@@ -127,9 +127,6 @@ def info_command(name: str, output: str, cluster: Cluster) -> None:
     if info.waiters:
         click.echo("\nWaiters")
         click.echo("\n".join(waiters_table(info.waiters, info.clock_ms)))
-    for count, shown in ((info.holders_count, len(info.holders)), (info.waiters_count, len(info.waiters))):
-        if count > shown:
-            print_stderr(f"only {shown} of {count} are shown, because the node is older than 0.19")
 
 
 @click.command("wait", short_help="Wait until a lock is free, without acquiring it.")

@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 
 _FLEXIBLE = ("ADDRESS",)
 _BUILD = ("COMMIT", "VERSION")
-_SPARE = ("CLUSTER", *_BUILD, "CLOCK", "SESSIONS", "LEADER", "APPLIED", "TERM")  # dropped first on a narrow terminal
+_SPARE = ("CLUSTER", "MACHINE", *_BUILD, "CLOCK", "SESSIONS", "LEADER", "APPLIED", "TERM")
+"""A narrow terminal drops these columns, in this order."""
 _HEADINGS = (
     "NODE",
     "ADDRESS",
@@ -58,6 +59,7 @@ _HEADINGS = (
     "SESSIONS",
     "LINK",
     "CLUSTER",
+    "MACHINE",
     "VERSION",
     "COMMIT",
 )
@@ -81,9 +83,9 @@ def status_command(wait: float | None, output: str, cluster: Cluster) -> None:
 
     The command queries the nodes given by --endpoint, --cluster or LOCKD_ENDPOINTS. By default, it queries
     127.0.0.1:2080 and that node's peers. LINK shows whether a node can reach its peers and keeps up with the leader,
-    and CLUSTER is its cluster ID. VERSION and COMMIT name the build that it runs. Problems that the nodes have noticed,
-    such as a node from another cluster, are printed on stderr. On a terminal, the last line says how many more nodes
-    may fail.
+    CLUSTER is its cluster ID, and MACHINE is the machine version in force. VERSION and COMMIT name the build that it
+    runs. Problems that the nodes have noticed, such as a node from another cluster, are printed on stderr. On a
+    terminal, the last line says how many more nodes may fail.
 
     The exit code is 69 if no node knows a leader. That is the case without a quorum (more than half of the voters),
     when no lock can be granted or released.
@@ -154,7 +156,7 @@ def _behind(answers: tuple[StatusResult, ...]) -> set[int]:
 def _row(answer: StatusResult, lagging: Collection[int] = ()) -> tuple[str, ...]:
     status = answer.status
     if status is None:
-        return ("?", answer.endpoint, "no answer", *["-"] * (_HEADINGS.index("CLUSTER") - 3), "", "", "")
+        return ("?", answer.endpoint, "no answer", *["-"] * (_HEADINGS.index("CLUSTER") - 3), "", "", "", "")
     down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
     is_learner = any(member.node_id == status.node_id and member.part == "learns" for member in status.members)
     if status.node_id in lagging:
@@ -174,6 +176,7 @@ def _row(answer: StatusResult, lagging: Collection[int] = ()) -> tuple[str, ...]
         *_totals(status),
         f"down to {down}" if down else link,
         escaped(status.cluster_id),
+        str(status.version_in_force or "-"),
         escaped(status.version),
         escaped(status.commit),
     )

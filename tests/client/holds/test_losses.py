@@ -16,7 +16,7 @@ from tests.client.holds.steps import NOT_HELD, TTL, Driver, grant, play
 
 STEP_S = 0.125
 RISK = "Another holder may have changed the protected resource since then."
-NODE: dict[str, Any] = {"node_id": 1, "machine_version": 12, "cluster_id": "c" * 16}
+NODE: dict[str, Any] = {"node_id": 1, "machine_version": 13, "cluster_id": "c" * 16}
 LEADER = lockd_pb2.StatusResponse(**NODE, leader_id=1, peers=[lockd_pb2.Peer(address="b:1", connected=True)])
 
 

@@ -1,9 +1,8 @@
-"""Uses everything that the manual of release 0.19 offers in the Python clients. ../README.md says when it may change.
+"""Uses everything that the manual of release 0.20 offers in the Python clients. ../README.md says when it may change.
 
-    python client.py ENDPOINT CACERT TOKEN_FILE [--old-client]
+    python client.py ENDPOINT CACERT TOKEN_FILE
 
 It prints the path of the client's code, and then each public name of the main classes that it has not used.
-`--old-client` leaves out the calls that the client of 0.12 lacks.
 """
 
 import asyncio
@@ -98,10 +97,9 @@ async def use(client: Any, prefix: str) -> None:
     assert await settled(client.Unlock(name)) is True
 
     await use_single_calls(client, name)
-    if "--old-client" not in sys.argv:
-        await use_recent_calls(client, f"{prefix}/recent")
-        await use_waiting_breaks(client, f"{prefix}/waited")
-        await use_interventions(client, f"{prefix}/held back")
+    await use_recent_calls(client, f"{prefix}/recent")
+    await use_waiting_breaks(client, f"{prefix}/waited")
+    await use_interventions(client, f"{prefix}/held back")
     await use_locks(client, name)
     await use_session(client, name)
     await use_elections(client, f"{prefix}/lead")

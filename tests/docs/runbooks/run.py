@@ -11,6 +11,8 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from lockd.machine.constants import VERSION
@@ -30,8 +32,7 @@ NAMESPACES = [*OWN_NETWORK, "--mount", "--pid", "--fork", "--kill-child", "--mou
 SWITCH = "ln -sf /opt/lockd-{}/bin/lockd /usr/local/bin/lockd"
 DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
-BEFORE_BASELINE = "44382b68"
-"""This is release 0.11, the last whose clusters stop all their nodes to upgrade."""
+RELEASE_0_12, RELEASE_0_19 = "e25587a5", "8931b8d0"
 
 
 def set_up_cluster(machines: Machines) -> None:
@@ -160,9 +161,11 @@ def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
     return page
 
 
-def old_cluster(folder: Path, _rotations: int, *, rewrite: bool) -> Page:
-    old = [*as_released(unpack_code(BEFORE_BASELINE, folder / BEFORE_BASELINE)), *LOCKD]
-    machines = Machines(folder, HOSTS, {CURRENT: LOCKD, "OLD": old}, active="OLD")
+def old_cluster(commit: str, folder: Path, _rotations: int, *, rewrite: bool, is_rolling: bool = False) -> Page:
+    """Upgrades a cluster that is older than the previous release, either in one step or through that release."""
+    commits = {"OLD": commit, "PREVIOUS": NEWEST}
+    releases = {name: [*as_released(unpack_code(each, folder / each)), *LOCKD] for name, each in commits.items()}
+    machines = Machines(folder, HOSTS, {CURRENT: LOCKD, **releases}, active="OLD", columns=120)
     page = Page(DOCS / "operations/upgrading.md", machines, rewrite=rewrite)
 
     def tokens() -> list[int]:
@@ -172,19 +175,30 @@ def old_cluster(folder: Path, _rotations: int, *, rewrite: bool) -> Page:
     machines.run(SWITCH.format("OLD"))
     set_up_cluster(machines)
     (token,) = tokens()
-    machines.run("echo LOCKD_MAX_MACHINE_VERSION=11 > /etc/default/lockd", "db1")
     machines.run(SWITCH.format(CURRENT))
-    page.follow("stop-all")
+    assert "older than 0.20" in machines.run("lockd status --cluster cluster.yml 2>&1")
+    if is_rolling:
+        for host in HOSTS:
+            machines.run(f"{SWITCH.format('PREVIOUS')} && systemctl restart lockd", host)
+            machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
+        page.follow("upgrade")
+    else:
+        machines.run("echo LOCKD_MAX_MACHINE_VERSION=12 > /etc/default/lockd", "db1")
+        page.follow("stop-all")
     assert tokens() == [token]
+    assert int(machines.run("lockd lock next --cluster cluster.yml 2>/dev/null")) > token
     return page
 
 
-SCENARIOS = {
+SCENARIOS: dict[str, Callable[..., Page]] = {
     "lost-hosts": lost_hosts,
     "removed-host": removed_host,
     "kubernetes": kubernetes,
     "upgrade": upgrade,
-    "old-cluster": old_cluster,
+    "upgrade-0.12": partial(old_cluster, RELEASE_0_12),
+    "upgrade-0.19": partial(old_cluster, RELEASE_0_19),
+    "upgrade-0.12-rolling": partial(old_cluster, RELEASE_0_12, is_rolling=True),
+    "upgrade-0.19-rolling": partial(old_cluster, RELEASE_0_19, is_rolling=True),
 }
 
 

@@ -16,9 +16,9 @@ from tests.support.examples import section
 @pytest.mark.linux
 @pytest.mark.parametrize("scenario", run.SCENARIOS)
 def test_runbook_commands_print_the_documented_output(scenario: str, tmp_path: Path) -> None:
-    if scenario in ("upgrade", "old-cluster"):
+    if scenario.startswith("upgrade"):
         try:
-            unpack(run.BEFORE_BASELINE, tmp_path, "pyproject.toml")
+            unpack(run.RELEASE_0_12, tmp_path, "pyproject.toml")
         except NoHistory as error:
             pytest.skip(str(error))
     # Only these runbooks copy secrets. `make suite NAME=runbooks` replaces the secrets before the others too.

@@ -10,7 +10,7 @@ from random import Random
 from tests.compatibility.released import unpack_code
 from tests.suites.faults.control import MEMBERS_MAX, PREVIOUS, Operator
 from tests.suites.faults.kinds.catalog import FAULTS, FINISH_UPGRADE, GROUPS, UPGRADE
-from tests.suites.faults.kinds.tasks import RELEASE, check_quotas
+from tests.suites.faults.kinds.tasks import check_quotas
 from tests.suites.faults.network import Network
 from tests.suites.faults.trial import QUEUE_WORKLOADS, Trial
 from tests.suites.faults.walk import Walk
@@ -136,7 +136,7 @@ def carry_out(plan: Plan, seed: int, folder: Path) -> Trial:
         operator.without_clients = without_clients
         try:
             trial = Trial(cluster, open_load(), operator.check_health)
-            operator.begin(plan.nodes, unpack_code(RELEASE, folder / RELEASE) if UPGRADE in faults else None)
+            operator.begin(plan.nodes, unpack_code(PREVIOUS, folder / PREVIOUS) if UPGRADE in faults else None)
             start = partial(trial.start_workloads, seed=seed, rate=plan.rate, pace=plan.pace, ttl=plan.ttl)
             if UPGRADE in faults:  # The old release lacks what the other workloads use.
                 start(["steady"], addresses)

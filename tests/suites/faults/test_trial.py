@@ -6,7 +6,6 @@ from click.testing import CliRunner
 from tests.suites.faults.control import PREVIOUS
 from tests.suites.faults.kinds.catalog import FAULTS
 from tests.suites.faults.kinds.hosts import Clock
-from tests.suites.faults.kinds.tasks import RELEASE
 from tests.suites.faults.network import missing_packages, run_isolated
 from tests.suites.faults.plans import PRESETS, Plan
 from tests.suites.faults.run import main
@@ -30,8 +29,7 @@ def run_trial(*arguments: str, faults: str, workloads: str) -> str:
 def test_clients_carry_on_through_every_task_and_mistake_of_an_operator(code_of):
     if Clock.library() is None:
         pytest.skip("libfaketime is not installed")
-    for commit in (RELEASE, PREVIOUS):
-        code_of(commit)  # This skips the test in a shallow clone.
+    code_of(PREVIOUS)  # This skips the test in a shallow clone.
     faults, workloads = "pause tasks members hosts mistakes", "steady blocking semaphores redis"
     output = run_trial("operations", "--minutes=0", "--rate=30", faults=faults, workloads=workloads)
     assert "23 faults in" in output

@@ -62,8 +62,8 @@ function waitLine({ name, waitersCount, holder, holdersCount, awaitedSinceMs }) 
 
 // -- scheduled jobs
 
-/** Shows the diagnosis's summary of jobs. Behind a load balancer, it may come from an older node, which sends none. */
-function showAttention({ overdue = 0, failed = 0, examples = [] } = {}) {
+/** Shows the diagnosis's summary of jobs. */
+function showAttention({ overdue, failed, examples }) {
   byId("attention").hidden = !examples.length;
   put(byId("attention-counts"), tally(overdue, "overdue"), tally(failed, "failed"));
   put(byId("attention-jobs"), examples.map(attentionLine));

@@ -9,15 +9,12 @@ from lockd.pki.x509 import Pair
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient
 from tests.cli.command import run
-from tests.compatibility.released import OLDEST_PEER, as_released
+from tests.compatibility.released import as_released
 from tests.integration.checks import held_through
-from tests.suites.faults.control import MEMBERS_MIN, Operator, nodes, run_ok
+from tests.suites.faults.control import MEMBERS_MIN, PREVIOUS, Operator, nodes, run_ok
 from tests.support.cluster import DAYS, new_secret
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.workloads import KEPT, SHARED, SHARED_LOCKS, STEADY_PROCESSES, STEADY_TASKS
-
-RELEASE = OLDEST_PEER
-"""The commit of the release that the cluster runs until it is upgraded."""
 
 QUOTAS = {KEPT: STEADY_PROCESSES, SHARED: SHARED_LOCKS + 1, "0/": STEADY_TASKS + 1}
 """The limits on holds that the trial sets, by prefix.
@@ -47,7 +44,7 @@ def restart_all(operator: Operator) -> str:
 
 
 def upgrade(operator: Operator) -> str:
-    """Upgrades the nodes one by one from an old release, and rolls one back on the way. It always comes first."""
+    """Upgrades the nodes one by one from the previous release, and rolls one back on the way. It always comes first."""
     cluster = operator.cluster
     assert operator.released is not None
     first, *others = operator.rng.sample([*cluster.nodes], len(cluster.nodes))
@@ -56,7 +53,7 @@ def upgrade(operator: Operator) -> str:
     for id in (first, *others):
         operator.restart(id)
     operator.released = None
-    return f"from {RELEASE}"
+    return f"from {PREVIOUS}"
 
 
 def set_quota(operator: Operator) -> str:
