@@ -8,12 +8,21 @@ request will never take effect, or what the new token is. Until then:
   deadline stays valid, because a conversion keeps the lease.
 - Nothing is released. A release is put off until the token is known, so that exactly one Unlock is sent.
 
+A request goes through these stages, and its outcome is applied on reaching SETTLED or RECOVERED:
+
+    AWAITED ---- the caller gets the response, or an error that leaves no doubt ----> SETTLED
+       |
+       | the caller stops waiting, or the outcome is unknown
+       v
+    ABANDONED -- the response had already arrived, or that of Cancel arrives -------> RECOVERED
+
 The engine must be locked for every method except `find_outcome()`.
 """
 
 import math
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from typing import Any
 
 from lockd_client._engine import losses
@@ -62,6 +71,16 @@ def _after_cancel(response: lockd_pb2.CancelResponse) -> Settlement:
     return LOST if response.outcome == lockd_pb2.LOST else Settlement(response.token)
 
 
+class _Stage(Enum):
+    AWAITED = auto()
+    SETTLED = auto()
+    ABANDONED = auto()
+    RECOVERED = auto()
+
+
+_AFTER_SETTLING = {_Stage.AWAITED: _Stage.SETTLED, _Stage.ABANDONED: _Stage.RECOVERED}
+
+
 class Replacement:
     """One request that replaces the hold with `token`.
 
@@ -86,27 +105,28 @@ class Replacement:
             self._decode,
             on_abandon=OnAbandon.CANCEL,
             issued=lease.opened,
-            undo=self._abandon,
+            undo=self._on_abandoned,
         )
-        self._response: lockd_pb2.LockResponse | None = None
         self.target = target
-        self.is_abandoned = False  # The caller did not get the response.
-        self.is_released = False  # The hold is to be released, under whichever token counts.
+        self.is_released = False  # The hold is to be released, under whichever token counts. Any stage allows this.
         self._engine, self._lease, self._token = engine, lease, token
         self._on_settled, self._on_slots = on_settled, on_slots
+        self._stage = _Stage.AWAITED
+        self._response: lockd_pb2.LockResponse | None = None
         self._request: RequestId | None = None  # This is set once the request is being cancelled.
-        self._is_settled = False
 
-    def begin(self) -> None:
-        """Tells the lease that the request is about to be sent."""
-        if not self._lease.session_id:
-            self._lease.is_replacing = True
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the caller has left without the response."""
+        return self._stage in (_Stage.ABANDONED, _Stage.RECOVERED)
+
+    # ---- the transitions
 
     def settle(self, outcome: Settlement) -> None:
         """Applies the outcome. Only the first call has an effect."""
-        if self._is_settled:
+        if self._stage not in _AFTER_SETTLING:
             return
-        self._is_settled = True
+        self._stage = _AFTER_SETTLING[self._stage]
         lease, token = self._lease, outcome.token or self._token
         if not lease.session_id:
             lease.end_replacement(token, now())
@@ -118,12 +138,29 @@ class Replacement:
         else:
             self._on_settled(outcome)
 
+    def _abandon(self) -> None:
+        if self._stage is _Stage.AWAITED:
+            self._stage = _Stage.ABANDONED
+        if self.target is None:  # Nobody will ever have the ticket.
+            self.is_released = True
+
+    # ---- events in the caller's flow
+
+    def begin(self) -> None:
+        """Tells the lease that the request is about to be sent."""
+        if not self._lease.session_id:
+            self._lease.is_replacing = True
+
+    def _decode(self, response: lockd_pb2.LockResponse, _sent: float) -> lockd_pb2.LockResponse:
+        self._response = response
+        return response
+
     def on_error(self, error: BaseException) -> None:
         """Handles an exception in the caller's flow, which a signal handler can raise at any point."""
-        if self.is_abandoned or self._is_settled:
+        if self._stage is not _Stage.AWAITED:
             return
         if self._response is not None:
-            self._mark_abandoned()
+            self._abandon()
             self.settle(settlement_of(self._response))
         else:  # The engine would have abandoned a request that may have taken effect, unless it was closed.
             self.settle(UNKNOWN if isinstance(error, ClientClosed) else UNCHANGED)
@@ -140,25 +177,18 @@ class Replacement:
         with driver.locked_engine():
             self.settle(outcome)
 
-    def _decode(self, response: lockd_pb2.LockResponse, _sent: float) -> lockd_pb2.LockResponse:
-        self._response = response
-        return response
+    # ---- events in the engine
 
-    def _mark_abandoned(self) -> None:
-        self.is_abandoned = True
-        if self.target is None:  # Nobody will ever have the ticket.
-            self.is_released = True
-
-    def _abandon(self, operation: Operation) -> None:
+    def _on_abandoned(self, operation: Operation) -> None:
         """Takes charge of a request whose caller will not see a response."""
-        self._mark_abandoned()
+        self._abandon()
         if isinstance(operation.result, Answer):
             self.settle(settlement_of(operation.result.message))
         elif operation.request is not None:
             self._request = operation.request
-            self._submit(cancel(self._request, math.inf).issued_at(self._lease.opened), self._cancelled)
+            self._submit(cancel(self._request, math.inf).issued_at(self._lease.opened), self._on_cancelled)
 
-    def _cancelled(self, operation: Operation) -> None:
+    def _on_cancelled(self, operation: Operation) -> None:
         result, request = operation.result, self._request
         assert request is not None
         if isinstance(result, Answer):
@@ -167,16 +197,19 @@ class Replacement:
             outcome = UNCHANGED if isinstance(result, RequestTooOld) else UNKNOWN
         self.settle(outcome)
         if outcome.token and not self.is_released and any(isinstance(item, Slots) for item in self.target or ()):
-            # Only the response to the request itself lists the slot numbers.
-            again = replace(self.call, request=request, timeout=math.inf, on_abandon=OnAbandon.DROP, undo=None)
-            self._submit(again, self._resent)
+            self._fetch_slots(request)
         else:
             self._engine.acknowledge(request)
 
-    def _resent(self, operation: Operation) -> None:
-        result = operation.result
-        if isinstance(result, Answer) and result.message.acquired:
-            self._on_slots(result.message.token, slots_in(result.message.granted))
+    def _fetch_slots(self, request: RequestId) -> None:
+        """Sends a granted request again, because only its own response lists the slot numbers."""
+
+        def done(operation: Operation) -> None:
+            result = operation.result
+            if isinstance(result, Answer) and result.message.acquired:
+                self._on_slots(result.message.token, slots_in(result.message.granted))
+
+        self._submit(replace(self.call, request=request, timeout=math.inf, on_abandon=OnAbandon.DROP, undo=None), done)
 
     def _submit(self, call: Call[Any], done: Callable[[Operation], None]) -> None:
         self._engine.submit(call, done, now()).is_background = True
