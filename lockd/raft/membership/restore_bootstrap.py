@@ -14,7 +14,7 @@ A restored node never joins members that have a log of their own, because the ba
 
 import math
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import structlog
 
@@ -32,6 +32,32 @@ log = structlog.get_logger("lockd.raft.founding")
 
 type Send = Callable[[int, Content], None]
 type Fetch = Callable[[int, SnapshotManifest], None]
+
+
+@dataclass(frozen=True)
+class _Conflict:
+    """These peers have a state other than the backup's, so the restored cluster can never start."""
+
+    peers: list[int]
+
+
+@dataclass(frozen=True)
+class _Silent:
+    """These peers have not answered, and may still be serving the old cluster."""
+
+    peers: list[int]
+
+
+@dataclass(frozen=True)
+class _Started:
+    """The restored cluster has started without this node."""
+
+
+@dataclass(frozen=True)
+class _Agreed:
+    """Every peer has the backup's state, except for those that are still empty."""
+
+    empty: list[int]
 
 
 class RestoreBootstrap:
@@ -132,42 +158,55 @@ class RestoreBootstrap:
         return True
 
     def _step_restored(self, restored: RestorePoint, now: float) -> bool:
-        """Starts the cluster on a node with the backup's state, once every peer has reported the same state.
+        """Starts the cluster on a node with the backup's state, once every peer has reported the same state."""
+        match self._survey(restored):
+            case _Conflict(peers):  # This ignores the grace period, so that the operator does not learn it a day later.
+                raise Fatal(self._conflict_message(peers))
+            case _Silent(peers):
+                self._ready_at = now + restored.quiet_ms / 1000
+                self._log_once(f"restored: waiting for all members; missing: {name_nodes(peers)}")
+            case _Started():
+                return False
+            case _Agreed(empty) if now >= self._ready_at:
+                if restored.quiet_ms:  # A restart while the others fetch the state must not repeat the wait.
+                    self.shorten_grace(0, now)
+                if empty:
+                    self._offer_state(empty)
+                else:
+                    self._start_cluster(restored)
+        return True
 
-        Conflicts are also looked for during the grace period, so that the operator does not learn of them a day later.
-        """
+    def _survey(self, restored: RestorePoint) -> _Conflict | _Silent | _Started | _Agreed:
+        """Returns what the peers' reports mean for a restored node. It changes nothing."""
+        reports = {peer: report for peer, (_, report) in self._reports.items()}
         # Only a peer that has heard from this node counts, so that two restored nodes both stop.
         foreign = self._monitor.identity.foreign & self._others & self._monitor.statuses.keys()
-        if foreign and not any(not report.blank and _restore_point(report) for _, report in self._reports.values()):
-            raise Fatal(self._conflict_message(sorted(foreign)))
-        if missing := sorted(self._others - self._reports.keys()):
-            self._ready_at = now + restored.quiet_ms / 1000
-            self._log_once(f"restored: waiting for all members; missing: {name_nodes(missing)}")
-            return True
-        ours = restored.index, restored.term
-        same = {peer for peer, (_, report) in self._reports.items() if _restore_point(report) == ours}
-        if any(self._reports[peer][1].last_index > restored.index for peer in same):
-            return False  # the cluster has started without this node
-        empty = {peer for peer in self._others - same if _is_empty(self._reports[peer][1])}
-        if conflicting := sorted(self._others - same - empty):
-            raise Fatal(self._conflict_message(conflicting))
-        if now < self._ready_at:
-            return True
-        if restored.quiet_ms:  # A restart while the others fetch the state must not repeat the wait.
-            self.shorten_grace(0, now)
-        if empty:
-            if self._compaction.snapshots.newest is None:
-                self._compaction.request_snapshot()
-            self._log_once(f"restored: sending the state to {name_nodes(empty)}")
-            return True
+        if foreign and not any(not report.blank and _restore_point(report) for report in reports.values()):
+            return _Conflict(sorted(foreign))  # A foreign peer has no report, so it would count as silent for ever.
+        if silent := self._others - reports.keys():
+            return _Silent(sorted(silent))
+        same = {peer for peer, report in reports.items() if _restore_point(report) == (restored.index, restored.term)}
+        if any(reports[peer].last_index > restored.index for peer in same):
+            return _Started()  # The others may then have any log.
+        empty = {peer for peer in self._others - same if _is_empty(reports[peer])}
+        conflicting = self._others - same - empty
+        return _Conflict(sorted(conflicting)) if conflicting else _Agreed(sorted(empty))
+
+    def _offer_state(self, empty: list[int]) -> None:
+        """Makes sure that there is a snapshot for the empty peers to fetch."""
+        if self._compaction.snapshots.newest is None:
+            self._compaction.request_snapshot()
+        self._log_once(f"restored: sending the state to {name_nodes(empty)}")
+
+    def _start_cluster(self, restored: RestorePoint) -> None:
+        """Lets this node vote, unless a peer's configuration lists other members."""
         voters = self._others | {self._members.me}
-        if differing := [peer for peer in same if self._reports[peer][1].members not in (voters, frozenset())]:
+        if differing := [peer for peer in self._others if self._reports[peer][1].members not in (voters, frozenset())]:
             self._log_once(FILES_DIFFER.format(name_nodes(differing)))
-            return True
+            return
         self._engine.abstain_through(max((term for term, _ in self._reports.values()), default=restored.term))
         self._members.join_by_node_id(voters)
         log.info("started a new cluster from a backup", members=sorted(voters))
-        return True
 
     def _conflict_message(self, conflicting: list[int]) -> str:
         who, statuses = name_nodes(conflicting), self._monitor.statuses
