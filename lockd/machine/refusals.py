@@ -1,12 +1,16 @@
 """Finds the holds that caused a refusal. Only the lock history uses the result."""
 
+from collections.abc import Iterable
 from itertools import islice
 
 from lockd.machine import blocking
+from lockd.machine.index.locks import Lock
 from lockd.machine.state import State
 from lockd.machine.tables import Waiter
 
 BLOCKERS_MAX = 16
+
+LOCKS_SEARCHED_MAX = 4 * BLOCKERS_MAX
 
 WAITERS_FOLLOWED_MAX = 4
 
@@ -21,12 +25,16 @@ def blockers(state: State, request: Waiter, own: int = 0) -> tuple[int, ...]:
     for _ in range(WAITERS_FOLLOWED_MAX + 1):
         occupied = (lock for want in request.wants for lock in locks.occupying(want))
         full = [state.lock(each.name) for each in request.slots if blocking.lacks_slots(locks, each, request.horizon)]
-        for found in islice(occupied, 4 * BLOCKERS_MAX), full:
-            tokens = (token for lock in found for token in lock.holders if token != own)
-            if first := set(islice(tokens, BLOCKERS_MAX)):
-                return tuple(sorted(first))
+        if tokens := _first_holders(islice(occupied, LOCKS_SEARCHED_MAX), own) or _first_holders(full, own):
+            return tokens
         ahead = min([*map(locks.first_conflict, request.wants), *[lock.arrivals[0] for lock in full if lock.queue]])
         if ahead >= request.horizon:
             break
         request = state.index.by_arrival[ahead]
     return ()
+
+
+def _first_holders(locks: Iterable[Lock], own: int) -> tuple[int, ...]:
+    """Returns the sorted tokens of the first BLOCKERS_MAX holders of these locks, other than the hold `own`."""
+    tokens = (token for lock in locks for token in lock.holders if token != own)
+    return tuple(sorted(set(islice(tokens, BLOCKERS_MAX))))

@@ -3,7 +3,7 @@
 import os
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 import click
 
@@ -53,7 +53,7 @@ def listen_options(service: Service) -> Decorator:
 
 def run(
     kind: Kind,
-    command: str,
+    command: Literal["serve", "worker"],
     config: Path | None,
     given: tuple[str, ...],
     data_dir: Path | None,
@@ -85,7 +85,8 @@ def run(
         for name, help in main.names(kind).items():
             click.echo(f"# {help}\n#{name}:\n")
         return
-    sys.exit(getattr(main, command)(kind, config, options, data_dir))
+    start = main.serve if command == "serve" else main.worker
+    sys.exit(start(kind, config, options, data_dir))
 
 
 def _parse_setting(text: str) -> tuple[str, str]:
