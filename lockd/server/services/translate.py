@@ -675,7 +675,7 @@ def event(found: o.Event, may_see: Callable[[str], bool], watched: str) -> Field
 
 
 def mode_number(mode: c.Mode) -> pb.Mode:
-    """Returns the mode for a response. Only EXCLUSIVE and SHARED are used, because older clients know no others."""
+    """Returns the mode for a response. The API reports every mode as either EXCLUSIVE or SHARED."""
     return pb.EXCLUSIVE if mode in EXCLUSIVE_MODES else pb.SHARED
 
 
