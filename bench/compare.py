@@ -1,10 +1,10 @@
-"""Compares lockd with etcd and Redis, and writes the main tables into docs/performance.md.
+"""Compares lockd with etcd, ZooKeeper and Redis, and writes the main tables into docs/performance.md.
 
-It starts three lockd nodes, three etcd nodes and one Redis server on loopback. All of them sync to disk before they
-respond. Clients lock and unlock as fast as they can. The services are measured in alternating rounds, so background
-load affects them equally: ratios are comparable between runs, but rates are not.
+It starts three nodes each of lockd, etcd and ZooKeeper, and one Redis server, on loopback. All of them sync to disk
+before they respond. Clients lock and unlock as fast as they can. The services are measured in alternating rounds, so
+background load affects them equally: ratios are comparable between runs, but rates are not.
 
-processes  blocking clients with their defaults, a process each; about 6 minutes
+processes  blocking clients with their defaults, a process each, also of ZooKeeper; about 12 minutes
 tasks      64 asyncio tasks in one process, and their CPU time; about 3 minutes
 kills      failover; about 1 minute
 leader     a CPU profile of the leader
@@ -14,16 +14,17 @@ With --checkout, another checkout's nodes and client take part in the rounds of 
 are printed, and not written into the pages.
 """
 
+import statistics
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 import uvloop
 
-from bench import harness, many_locks
+from bench import harness, many_locks, zookeeper
 from bench.checkouts import Counterpart, serving
 from bench.etcd import Etcd
 from bench.figures import caption, load, rounded_range, table, two_digits, write_block
@@ -83,15 +84,21 @@ class Plan:
         return rows
 
 
-async def processes(lockd: Service, etcd: Service, plan: Plan) -> str:
-    """Returns the main table, in which each caller is a process with a blocking client."""
+async def processes(lockd: Service, peers: Mapping[str, Service], plan: Plan) -> str:
+    """Returns the main table, in which each caller is a process with a blocking client.
+
+    Each row's ratio is to the peer with the highest median rate in that row.
+    """
     lines = []
     for title, (callers, name_of) in HEADLINES.items():
-        rows = await plan.rows([lockd, etcd], callers, name_of)
+        rows = await plan.rows([lockd, *peers.values()], callers, name_of)
         ours = rows[lockd.title]
-        theirs = rows[etcd.title]
-        lines.append([title, *map(rounded_range, (ours.rates, theirs.rates, ours.ratios_to(theirs)))])
-    return table(["locks per second", "lockd", "etcd", "ratio"], lines)
+        theirs = [rows[peer.title] for peer in peers.values()]
+        fastest = max(theirs, key=lambda row: statistics.median(row.rates))
+        lines.append(
+            [title, *(rounded_range(row.rates) for row in (ours, *theirs)), rounded_range(ours.ratios_to(fastest))]
+        )
+    return table(["locks per second", "lockd", *peers, "ratio to the faster"], lines)
 
 
 async def tasks(services: Sequence[Service], plan: Plan) -> str:
@@ -122,7 +129,10 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
             each, shared, blocking = lockd_services(cluster)
             beside = replace(plan, checkout=other)
             if "processes" in parts:
-                yield "processes", uvloop.run(processes(blocking, BlockingEtcd(etcd), beside))
+                with zookeeper.running_zookeeper(folder / "zookeeper") as ensemble:
+                    uvloop.run(ensemble.warm_up(zookeeper.WARM_UP_PAIRS * plan.tasks_max // TASKS))
+                    peers = {"etcd": BlockingEtcd(etcd), "ZooKeeper": ensemble}
+                    yield "processes", uvloop.run(processes(blocking, peers, beside))
             if "tasks" in parts:
                 with Redis(folder / "redis") as redis:
                     services = [shared, each, LockdRedisPort(cluster), EtcdService(etcd), redis]
@@ -155,6 +165,8 @@ def main() -> int:
     options = parser.parse_args()
     plan = Plan(options.rounds, options.seconds, options.kills, options.tasks_max)
     harness.require("etcd", "redis-server")
+    if not zookeeper.JAR.exists():
+        sys.exit("Error: ZooKeeper is not installed; Debian has it in zookeeper")
     began = time.monotonic()
     with harness.workspace(options.folder) as folder:
         parts = options.part or PARTS[:-1]
