@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, Protocol
 
 from lockd.wording import duration as duration
 from lockd.workflows.memory import Store
+from lockd_client import LockdClient
 
 
 class Failed(Exception):
@@ -55,6 +56,10 @@ class Run(Store, Protocol):
     @property
     def spec(self) -> Mapping[str, Any]:
         """The job's input, as it was submitted."""
+
+    @property
+    def lockd(self) -> LockdClient | None:
+        """The client of the job's locks, for run records and queries. A run without locks has none."""
 
     def stored_spec(self) -> Mapping[str, Any]:
         """Reads the job's input again, with what the service has changed since this run began. Raises Stopped."""
@@ -116,11 +121,15 @@ class Run(Store, Protocol):
         Raises Stopped if a lock had already been lost.
         """
 
-    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[Callable[[], None]]:
         """Holds the lock of a new run record during a block. lockd keeps that record for `keep` seconds.
 
-        The name must be new. The lock counts as one of the job's. Raises Stopped.
+        The name must be new. The lock counts as one of the job's. If the block calls the function that it gets, no
+        record is left. Raises Stopped.
         """
+
+    def wait_until(self, is_over: Callable[[], bool], owner: str, message: str) -> None:
+        """Polls `is_over`. Meanwhile the job gives up its slot, and shows that it waits for `owner`. Raises Stopped."""
 
     def check(self) -> None:
         """Raises Stopped if this worker must stop running the job. Call it before every irreversible action."""

@@ -1,47 +1,169 @@
-"""Records in lockd when a handover changes a database, so that an event can tell whether it has read one version.
+"""Records in lockd what handovers do to a database, so that an event's job can tell whether it has read one version.
 
 lockd is all that the two services share: an event has neither the handovers' job database nor its database's password.
-Each change is a run record, whose lock is held while the database changes. That lock has a name of its own, so
-a handover never waits for it, and it does not meet the locks that programs take on the database (ADR 0057).
+A database has these names there (ADR 0057):
+
+    STEM/RANDOM       a run record for each swap, rollback and drop. It is written just before the change, its lock is
+                      held during the change, and it is taken back if the change is known not to have happened
+    STEM.unsettled    a run record that exists from before a swap until its content is final or has been rolled back
+    STEM.readers      a lock that the running jobs of events share, only so that a handover can name them
+
+A handover never waits for any of them, and they do not meet the locks that programs take on the database.
+The functions that write do nothing outside of a step.
 """
 
 import os
 import secrets
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Final, Self
 
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.fingerprint import digest
-from lockd.workflows.steps import current_run
-from lockd_client import LockdClient, RunRecord
+from lockd.workflows.steps import Run, TryAgain, current_run
+from lockd_client import LockdClient, LockdError, OutcomeUnknown, RunRecord, Unavailable
 
 PREFIX: Final = "job:handover:change/"
 """The tokens of both services cover this prefix. No handover's own lock has it, because an ID has no slash."""
 KEEP_S: Final = 90 * 24 * 3600
+OUTAGE_PAUSE_S: Final = 1.0
 DROPPED: Final = "dropped"
-UNKNOWN: Final = "unknown"
+RESTORED: Final = "unknown"
+"""The content of a rollback, which knows only that the database gets back what it had."""
+
+_CONTENT_MAX: Final = 24
+_CONSOLE_MAX: Final = 200  # bytes; a key has at most 256
+_UNSETTLED: Final = "unsettled"
+_OWNER: Final = "handover:"
+
+type Withdraw = Callable[[], None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Change:
+    """One attempt of a handover to change a database. If it is neither running nor certain, it may have happened."""
+
+    name: str
+    handover: str
+    content: str
+    """A hash of what the database gets, DROPPED or RESTORED."""
+    is_running: bool = False
+    is_certain: bool = True
+    console: str = ""
+    """The URL of the handover's console, if it is known."""
+
+    @classmethod
+    def of(cls, record: RunRecord) -> Self:
+        content, _, console = record.key.partition(" ")
+        return cls(
+            name=record.name,
+            handover=record.owner.removeprefix(_OWNER),
+            content=content,
+            is_running=record.running and not record.succeeded,
+            is_certain=record.succeeded,
+            console=console,
+        )
+
+
+# ---- for handovers
 
 
 @contextmanager
-def changing(database: Address, content: str) -> Iterator[None]:
-    """Records that the block may change a database. Outside of a step, it does nothing. Raises Stopped.
+def changing(database: Address, content: str) -> Iterator[Withdraw]:
+    """Records that the block gives a database this content. Raises Stopped.
 
-    `content` becomes the record's key. It is a hash of what the database gets, DROPPED or UNKNOWN.
+    The block calls the yielded function if it knows that it has changed nothing.
     """
     run = current_run.get()
     if run is None:
-        yield
+        yield lambda: None
         return
-    with run.recording(_prefix_of(database) + secrets.token_hex(6), content[:24], KEEP_S):
-        yield
+    key, console = content[:_CONTENT_MAX], str(run.spec.get("console", ""))
+    if console and console.isprintable() and len(console.encode()) <= _CONSOLE_MAX:
+        key = f"{key} {console}"
+    with run.recording(f"{_stem(database)}/{secrets.token_hex(6)}", key, KEEP_S) as withdraw:
+        yield withdraw
 
 
-def changes_of(client: LockdClient, database: Address) -> list[RunRecord]:
-    """Returns the changes of the last KEEP_S seconds, newest first. Raises LockdError."""
-    return sorted(client.runs(_prefix_of(database)), key=lambda change: change.token, reverse=True)
+def unsettle(database: Address) -> None:
+    """Keeps the jobs of events from starting on a database until settle(), even if this worker dies. Raises Stopped."""
+    run = current_run.get()
+    if run and run.lockd:
+        _write_unsettled(run, run.lockd, database)
 
 
-def _prefix_of(database: Address) -> str:
+def settle(database: Address, may_be_rolled_back: Callable[[], bool] = lambda: False) -> None:
+    """Undoes any handover's unsettle(), unless the database's content still `may_be_rolled_back`. Raises Stopped.
+
+    It waits for lockd for as long as the job keeps its locks, because a retry of the step would repeat the copy.
+    """
+    run = current_run.get()
+    while run and run.lockd:
+        with suppress(Unavailable, OutcomeUnknown):
+            if unsettled_by(run.lockd, database) and not may_be_rolled_back():
+                _write_unsettled(run, run.lockd, database)  # Only a record's last writer may forget it.
+                run.lockd.forget_run(*unsettled_record(database))
+            return
+        run.pause(OUTAGE_PAUSE_S)
+
+
+def _write_unsettled(run: Run, client: LockdClient, database: Address) -> None:
+    run.check()
+    name, key = unsettled_record(database)
+    lock = client.run_lock(name, key, keep=KEEP_S, owner=_OWNER + run.job_id)
+    if not lock.acquire(blocking=False):
+        raise TryAgain(f"{name} is locked")
+    lock.release()
+
+
+def reading_processes(client: LockdClient, database: Address) -> list[str]:
+    """Returns the processes whose events' jobs are running on a database, or none if lockd does not say."""
+    try:
+        holders = client.holders(readers_lock(database))
+    except LockdError:
+        return []
+    return sorted({holder.owner.rpartition(":")[2] for holder in holders})
+
+
+# ---- for events
+
+
+def changes_of(client: LockdClient, database: Address) -> list[Change]:
+    """Returns the changes of the last KEEP_S seconds, oldest first. Raises LockdError."""
+    return list(map(Change.of, sorted(client.runs(f"{_stem(database)}/"), key=lambda record: record.token)))
+
+
+def unsettled_by(client: LockdClient, database: Address) -> str:
+    """Returns the ID of the handover that may yet swap or roll back a database, or "". Raises LockdError."""
+    record = client.run_record(*unsettled_record(database))
+    return record.owner.removeprefix(_OWNER) if record else ""
+
+
+def content_after(changes: Sequence[Change]) -> str | None:
+    """Returns the content that these changes, oldest first, have left in a database, or None if they do not tell."""
+    content: str | None = None
+    former: str | None = None
+    swapper = ""  # the handover whose swap a rollback would undo
+    for change in changes:
+        if change.content == RESTORED:
+            new, swapper = former, ""
+        else:  # A handover that swaps twice may or may not have kept its first copy.
+            new, former = change.content, None if change.handover == swapper else content
+            swapper = change.handover
+        content = new if change.is_certain or new == content else None
+    return content
+
+
+def unsettled_record(database: Address) -> tuple[str, str]:
+    """Returns the name and the key of the run record that unsettle() writes."""
+    return f"{_stem(database)}.{_UNSETTLED}", _UNSETTLED
+
+
+def readers_lock(database: Address) -> str:
+    return f"{_stem(database)}.readers"
+
+
+def _stem(database: Address) -> str:
     resource = database.resource  # With a long path, it would not fit into a longer name.
-    return f"{PREFIX}{os.path.basename(resource)[:64]}.{digest(resource)[:16]}/"
+    return f"{PREFIX}{os.path.basename(resource)[:64]}.{digest(resource)[:16]}"

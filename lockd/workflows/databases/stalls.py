@@ -7,13 +7,14 @@ asked what each slow statement is doing.
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import cache
 from typing import NamedTuple
 
 import pymysql
 
+from lockd.workflows.databases import changes
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import CLIENT_CODES, list_processes
 from lockd.workflows.databases.processlist import Process
@@ -77,7 +78,10 @@ class _Reporter:
 
     def watch(self) -> None:
         while not self._stopped.wait(POLL_S):
-            self._report(_find_stall(self.waits))
+            self._report(_find_stall(self.waits, self._readers_of))
+
+    def _readers_of(self, database: Address) -> Sequence[str]:
+        return changes.reading_processes(self._run.lockd, database) if self._run.lockd else ()
 
     def stop(self) -> None:
         with self._lock:
@@ -100,12 +104,12 @@ class _Reporter:
             self.waits.stalled = None
 
 
-def _find_stall(waits: Waits) -> Stall | None:
+def _find_stall(waits: Waits, readers_of: Callable[[Address], Sequence[str]]) -> Stall | None:
     """Returns the stall of the request that has waited longest, if any."""
     slow = [wait for wait in waits.pending.copy() if time.monotonic() - wait.since >= STALLED_AFTER_S]
     ask = cache(_ask)
     for wait in sorted(slow, key=lambda wait: wait.since):
-        explanation = _explain(wait, ask)
+        explanation = _blame_events(wait, readers_of) or _explain(wait, ask)
         if explanation and wait in waits.pending:
             return Stall(wait, explanation)
     return None
@@ -116,6 +120,20 @@ def _ask(server: Address) -> Mapping[int, Process] | pymysql.err.Error | OSError
         return list_processes(server, ANSWER_S)
     except (pymysql.err.Error, OSError) as error:
         return error
+
+
+def _blame_events(wait: Wait, readers_of: Callable[[Address], Sequence[str]]) -> str:
+    """Names the processes of events that a request may be waiting for, or returns "" if there are none."""
+    if not (isinstance(wait.server, Address) and (wait.is_in_use or wait.is_for_checkpoint)):
+        return ""
+    processes = readers_of(wait.server)
+    if not processes:
+        return ""
+    return (
+        f"it is being read, and an event is running {' and '.join(processes)} on it. Let that query finish, or cancel "
+        f"the event's job, which `lockd event list {processes[0]} --state running` shows. {_GOES_ON}, unless another "
+        "program is using the database too"
+    )
 
 
 def _explain(wait: Wait, ask: Callable[[Address], Mapping[int, Process] | Exception]) -> str:

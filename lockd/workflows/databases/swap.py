@@ -19,19 +19,20 @@ All functions raise Failed or TryAgain on errors.
 
 import hashlib
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import suppress
 from typing import Protocol
 
+from lockd.workflows.databases import changes
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.changes import DROPPED, UNKNOWN, changing
-from lockd.workflows.databases.connections import exists
-from lockd.workflows.databases.fingerprint import Fingerprint
+from lockd.workflows.databases.connections import exists, tables
+from lockd.workflows.databases.fingerprint import Fingerprint, digest
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat, OnProgress, Progress, ignore_progress
 from lockd.workflows.databases.mysql import copy as mysql_copy
 from lockd.workflows.databases.mysql import exclusive, preflight, schema, swap
 from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, Preflight, check_copy, pairing_problem
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
+from lockd.workflows.steps import Failed, Stopped, TryAgain
 
 DEFAULT_OPTIONS = CopyOptions()
 type Check = Callable[[], None]
@@ -134,10 +135,10 @@ def scratch(target: Address, token: str) -> Address:
     return _engine(target).scratch(target, _id(token))
 
 
-def replace(target: Address, token: str, check: Check = lambda: None, content: str = UNKNOWN) -> None:
+def replace(target: Address, token: str, check: Check = lambda: None, content: str = "") -> None:
     """Makes the copy in scratch() the target, unless that has already happened. `content` is a hash of the copy."""
-    with changing(target, content):
-        _engine(target).replace(target, _id(token), check)
+    changes.unsettle(target)
+    _engine(target).replace(target, _id(token), check, content or digest(token))
 
 
 def is_swapped_in(target: Address, token: str) -> bool:
@@ -148,6 +149,7 @@ def is_swapped_in(target: Address, token: str) -> bool:
 def finalize(target: Address, token: str, check: Check = lambda: None) -> None:
     """Drops the former content of a target that was replaced. Does nothing if it was not replaced."""
     _engine(target).finalize(target, _id(token), check)
+    _settle(target)
 
 
 def restore(target: Address, token: str, check: Check = lambda: None) -> None:
@@ -155,32 +157,45 @@ def restore(target: Address, token: str, check: Check = lambda: None) -> None:
 
     If the target did not exist before, it is dropped too.
     """
-    _restore(target, _id(token), check)
+    _engine(target).restore(target, _id(token), check)
+    _settle(target)
 
 
 def restore_all(target: Address, check: Check = lambda: None) -> None:
     """Rolls back every unfinished handover that has left a copy or a backup beside this target."""
     for owner in _engine(target).owners(target):
-        _restore(target, owner, check)
+        _engine(target).restore(target, owner, check)
+    _settle(target)
 
 
-def _restore(target: Address, owner: str, check: Check) -> None:
+def _settle(target: Address) -> None:
     engine = _engine(target)
-    with changing(target, UNKNOWN) if engine.may_have_changed(target, owner) else nullcontext():
-        engine.restore(target, owner, check)
+    changes.settle(target, lambda: any(engine.may_have_changed(target, owner) for owner in engine.owners(target)))
 
 
 def drop(database: Address, check: Check = lambda: None) -> bool:
     """Drops a database, and returns whether it existed. `check` is called right before, and may raise to keep it."""
     if not exists(database):
         return False
+    before = _parts_of(database)
     check()
-    with changing(database, DROPPED):
-        if database.engine == "sqlite":
-            sqlite_swap.drop(database, check)
-        else:
-            exclusive.drop_database(database, check)
+    with changes.changing(database, changes.DROPPED) as withdraw:
+        try:
+            if database.engine == "sqlite":
+                sqlite_swap.drop(database, check)
+            else:
+                exclusive.drop_database(database, check)
+        except Failed, Stopped, TryAgain:
+            with suppress(Failed, TryAgain):
+                if exists(database) and _parts_of(database) == before:
+                    withdraw()
+            raise
     return True
+
+
+def _parts_of(database: Address) -> list[str]:
+    """Returns the tables of a database on a server, whose drop can stop halfway. That of a file cannot."""
+    return [] if database.engine == "sqlite" else tables(database)
 
 
 class _Engine(Protocol):
@@ -188,7 +203,7 @@ class _Engine(Protocol):
 
     def scratch(self, target: Address, owner: str) -> Address: ...
     def owners(self, target: Address) -> list[str]: ...
-    def replace(self, target: Address, owner: str, check: Check) -> None: ...
+    def replace(self, target: Address, owner: str, check: Check, content: str) -> None: ...
     def is_swapped_in(self, target: Address, owner: str) -> bool: ...
     def may_have_changed(self, target: Address, owner: str) -> bool: ...
     def finalize(self, target: Address, owner: str, check: Check) -> None: ...

@@ -5,6 +5,8 @@ checks       validates events
 submit       creates all jobs of an event, or none
 order        decides which job of a process and genome has its turn
 workflow     the steps of a job: run the process under its lock, then submit the follow-up events
+reading      starts a process on final content, and fails its job if a handover changes that
+corrections  decides which changes of a database count
 lookups      reads the files that define the processes and the events that start them
 tracking     starts a job in an eHive pipeline, and follows it to its end
 polling      reads the states of many such jobs together

@@ -4,6 +4,7 @@ import uuid
 from collections.abc import Sequence
 from typing import Any, TypedDict
 
+from lockd.workflows.event.corrections import Correction
 from lockd.workflows.memory import Field, JobMemory, Phase, Values
 
 
@@ -36,7 +37,8 @@ class EventMemory(JobMemory):
     timeout_reason = Field("timed_out", "")  # its reason to fail, once its time limit has passed
     has_alerted = Field("alerted", False)  # Its failure has been reported as an error.
     version = Field[Version | None]("version", None)
-    repetitions = Field("repetitions", 0)  # how often its process has run again, because its database had changed
+    correction = Field[Correction | None]("correction", None)  # the one that has overlapped this run
+    must_start_over = Field("start_over", False)  # A retry must not build on the finished eHive jobs.
     repetition_in_ehive = Field[Repetition | None]("repetition", None)
 
     @property
@@ -57,7 +59,7 @@ class EventMemory(JobMemory):
         self.store.remember(under_way=Phase.BEGUN.value)
 
     def repeat_in_ehive(self, repetition: Repetition) -> None:
-        self.store.remember(repetition=repetition, repetitions=self.repetitions + 1, version=None, began=0.0)
+        self.store.remember(repetition=repetition, version=None, began=0.0, start_over=False)
 
     def begin_command(self, stage: str) -> None:
         self.store.remember(state=stage, output=None, under_way=Phase.BEGUN.value, starts=self.starts + 1)
@@ -69,8 +71,13 @@ class EventMemory(JobMemory):
         self.store.remember(output=output, under_way=Phase.FINISHED.value, follow_up_seed=str(uuid.uuid4()))
 
     def for_new_attempt(self) -> Values:
-        """Returns the memory with which a retry starts the process over. eHive keeps its finished work."""
+        """Returns the memory with which a retry starts the process over.
+
+        eHive keeps its finished work, unless the database has changed since the `version` that this work has read.
+        """
         values = Values(reset_failed=True, version=self.version, repetition=self.repetition_in_ehive)
+        if self.correction or self.must_start_over:
+            values.remember(start_over=True)
         phase = self.phase_before_retry if self.phase is Phase.NOT_BEGUN else self.phase
         if phase is not Phase.NOT_BEGUN:
             values.remember(was_under_way=phase.value)

@@ -1,77 +1,180 @@
-"""Keeps a job from succeeding on a mixture of two versions of its event's database.
+"""Keeps a job from succeeding on a mixture of two versions of its event's database, or on withdrawn content.
 
-A run of the process starts while no handover is changing that database. If one has changed it by the end of the run,
-the process runs again. A lock would make processes that lock or hand over the database wait for themselves (ADR 0057).
+A process starts only on content that is final. If a handover gives the database other content before the process ends,
+the job fails. A lock would make processes that lock or hand over the database wait for themselves (ADR 0057).
 """
 
+import math
+import shlex
 import time
+from collections.abc import Callable
 from contextlib import suppress
-from itertools import takewhile
 from typing import Final
 
-from lockd.workflows.databases import Address, BadAddress, changes
+from lockd.workflows.databases import changes
+from lockd.workflows.databases.changes import Change
+from lockd.workflows.event.corrections import Correction, Kind, consequence, correction_since, too_old, warning
+from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.memory import EventMemory, Version
-from lockd.workflows.steps import Failed, Run
-from lockd_client import LockdClient, PermissionDenied, RunRecord, Unavailable
+from lockd.workflows.event.values import database_of
+from lockd.workflows.jobs.worker import job_lock_prefix
+from lockd.workflows.steps import Failed, Run, duration
+from lockd_client import LockdClient, LockdError, PermissionDenied, Unavailable
 
-RUNS_MAX: Final = 5
-OUTAGE_PAUSE_S: Final = 1.0
+WATCH_INTERVAL_S: Final = 2.0
+OUTCOME_POLL_S: Final = 0.5
+ABANDONED_AFTER_S: Final = 600.0
+"""A job waits this long for a handover that no worker is running."""
 
 
 class Reading:
-    """Watches the database in a job's `database_uri`. Without one, its methods do nothing."""
+    """Watches the database in a job's `database_uri`. Without one, its methods do nothing.
 
-    def __init__(self, run: Run, client: LockdClient) -> None:
+    All methods raise Stopped. Those that wait also raise Failed.
+    """
+
+    def __init__(self, run: Run, client: LockdClient, process: Process) -> None:
         self._run = run
         self._client = client
+        self._process = process
         self._memory = EventMemory(run)
-        self._database = _database_in(run.spec["event"].get("database_uri"))
+        self._database = database_of(run.spec["event"])
+        self._last_watched = -math.inf
+
+    def wait_until_final(self) -> list[Change]:
+        """Waits until no handover is changing the database or may roll it back, and returns its changes until then."""
+        if self._database is None:
+            return []
+        while True:
+            found, handover = self._patiently(self._snapshot)
+            if not handover:
+                self._run.lock(shared=[changes.readers_lock(self._database)])
+                return found
+            self._wait_for(handover)
 
     def begin(self) -> None:
-        """Waits until no handover is changing the database, and remembers its version."""
-        if self._database is None:
+        """Waits for final content, and remembers its version as that of a new run."""
+        if self._database:
+            self._remember(self.wait_until_final())
+
+    def rejoin(self) -> None:
+        """Shows handovers that a run which has gone on without a worker is still reading."""
+        if self._database:
+            self._run.lock(shared=[changes.readers_lock(self._database)])
+
+    def has_changed(self) -> bool:
+        """Waits for final content, and returns whether that has changed since the run began."""
+        return self._judge(self.wait_until_final()) is not None
+
+    def watch(self, has_begun: Callable[[], bool] = lambda: True) -> None:
+        """Reports a correction while the process is running. It may be called often, and ignores lockd's outages.
+
+        A process that has not begun after all, because it is still queued in eHive, gets the new version instead.
+        """
+        if self._process.ignores_corrections or time.monotonic() - self._last_watched < WATCH_INTERVAL_S:
             return
-        found = self._changes()
-        while under_way := [each.name for each in found if each.running]:
-            self._run.lock(shared=under_way)
-            self._run.unlock(*under_way)
-            found = self._changes()
-        self._memory.version = Version(change=found[0].name if found else "", since=time.time())
+        with suppress(LockdError):  # check() has the last word.
+            correction = self._judge(self._changes())
+            if correction and not self._memory.correction and not has_begun():
+                found, handover = self._snapshot()
+                if not handover and not has_begun():
+                    self._remember(found)
+            elif correction and correction != self._memory.correction:
+                self._memory.correction = correction
+                self._run.report(warning(correction, self._process.name), "WARN")
+        self._last_watched = time.monotonic()
 
-    def reason_to_repeat(self) -> str:
-        """Returns why the process must run again, or "" if it has read one version. Raises Failed if it must not."""
+    def check(self) -> str:
+        """Returns why a run that has ended must fail because of a correction, or "" if it has read one version."""
+        if self._process.ignores_corrections:
+            if self._memory.correction:  # The entry was changed during the run.
+                self._memory.correction = None
+            return ""
+        found = self._patiently(self._changes)
+        begun = {each.name for each in found}
+        while not (correction := self._judge(found) or self._memory.correction) and (handover := _changer(found)):
+            self._run.status(f"Waiting to see whether handover:{handover} changes {self._database}")
+            self._run.pause(OUTCOME_POLL_S)
+            found = [each for each in self._patiently(self._changes) if each.name in begun]
+        if correction:
+            self._memory.correction = correction
+        return self._failure(correction) if correction else ""
+
+    def harm_so_far(self) -> str:
+        """Returns what a correction means for the output of a run that was stopped, or "". It does not wait."""
+        with suppress(LockdError):
+            if found := self._judge(self._changes()):
+                self._memory.correction = found
+        correction = self._memory.correction
+        return consequence(correction, self._process.name) if correction else ""
+
+    def _failure(self, correction: Correction) -> str:
+        name = self._process.name
+        retry = shlex.join(["lockd", "event", "retry", name, self._run.spec["job"]])
+        advice = "" if correction["kind"] == Kind.DROPPED else f" To run it again, use `{retry}`."
+        return (
+            f"{consequence(correction, name)}.{advice} If {name} hands over its own database or never reads it, "
+            'add "ignore_corrections": true to its entry in the process lookup file'
+        )
+
+    def _remember(self, found: list[Change]) -> None:
+        self._memory.version = Version(change=found[-1].name if found else "", since=time.time())
+
+    def _judge(self, found: list[Change]) -> Correction | None:
         version = self._memory.version
-        if self._database is None or version is None:
-            return ""
-        found = self._changes()
-        new = list(takewhile(lambda each: each.name != version["change"], found))
-        if not new:
-            if time.time() - version["since"] > changes.KEEP_S:
-                return f"it began too long ago to tell whether {self._database} has changed"
-            return ""
-        last = new[0]
-        if last.key == changes.DROPPED and last.succeeded:
-            raise Failed(f"{last.owner} has dropped {self._database} meanwhile, so the results may be incomplete")
-        # A process that hands its own database over does so in every run.
-        if self._memory.repetitions and len(found) > len(new) and _restate(new, found[len(new)]):
-            return ""
-        if self._memory.repetitions + 1 >= RUNS_MAX:
-            pages = ", and VACUUM the file, because its pages are compared" if self._database.engine == "sqlite" else ""
-            raise Failed(
-                f"{self._database} was changed during each of {RUNS_MAX} runs, last by {last.owner}, so the results "
-                "may mix two versions. Retry the job once the handovers have ended. If the process itself hands that "
-                f"database over, it must produce the same content in each run{pages}"
-            )
-        return f"{last.owner} {'has' if last.succeeded else 'may have'} changed {self._database} meanwhile"
+        if self._database is None or version is None or self._process.ignores_corrections:
+            return None
+        correction = correction_since(self._database, found, version["change"])
+        if correction is None and time.time() - version["since"] > changes.KEEP_S:
+            return too_old(self._database)
+        return correction
 
-    def _changes(self) -> list[RunRecord]:
-        """Returns the database's changes. It waits for lockd for as long as the job keeps its locks."""
+    def _changes(self) -> list[Change]:
+        return changes.changes_of(self._client, self._database) if self._database else []
+
+    def _snapshot(self) -> tuple[list[Change], str]:
+        """Returns the database's changes, and the handover because of which its content is not final, or ""."""
         assert self._database
         while True:
+            found = self._changes()
+            handover = _changer(found) or changes.unsettled_by(self._client, self._database)
+            if handover or found == self._changes():  # A whole swap may have passed between the first two reads.
+                return found, handover
+
+    def _wait_for(self, handover: str) -> None:
+        """Waits until a handover has finished changing the database. Raises Failed if nobody goes on with it."""
+        last_seen = time.monotonic()
+
+        def is_over() -> bool:
+            nonlocal last_seen
+            with suppress(Unavailable):
+                if self._snapshot()[1] != handover:
+                    return True
+                if self._client.holders(job_lock_prefix("handover") + handover):
+                    last_seen = time.monotonic()
+                elif time.monotonic() - last_seen >= ABANDONED_AFTER_S:
+                    raise Failed(self._abandonment(handover))
+            return False
+
+        owner = f"handover:{handover}"
+        self._run.wait_until(is_over, owner, f"Waiting for {owner} to finish changing {self._database}")
+
+    def _abandonment(self, handover: str) -> str:
+        assert self._database
+        forget = shlex.join(["lockd", "runs", "forget", *changes.unsettled_record(self._database)])
+        return (
+            f"{self._process.name} was not started, because handover:{handover} may yet roll {self._database} back, "
+            f"and no worker has run that handover for {duration(ABANDONED_AFTER_S)}. Let it finish, or hand the "
+            f"database over again, and then retry this job. To accept the present content instead, use `{forget}`"
+        )
+
+    def _patiently[T](self, read: Callable[[], T]) -> T:
+        """Reads from lockd, and waits for it for as long as the job keeps its locks."""
+        while True:
             try:
-                return changes.changes_of(self._client, self._database)
+                return read()
             except Unavailable:  # A retry of the step would repeat a command that has finished.
-                self._run.pause(OUTAGE_PAUSE_S)
+                self._run.pause(changes.OUTAGE_PAUSE_S)
             except PermissionDenied:
                 raise Failed(
                     f"the service's token may not read whether handovers change {self._database}. "
@@ -79,14 +182,6 @@ class Reading:
                 ) from None
 
 
-def _restate(new: list[RunRecord], earlier: RunRecord) -> bool:
-    """Returns whether changes have only given a database the content that an earlier one had given it."""
-    return earlier.succeeded and earlier.key != changes.UNKNOWN and all(each.key == earlier.key for each in new)
-
-
-def _database_in(uri: object) -> Address | None:
-    """Returns the database that a field names, also with options that only the process understands."""
-    for text in (uri, uri.rpartition("?")[0]) if isinstance(uri, str) else ():
-        with suppress(BadAddress):
-            return Address.parse(text)
-    return None
+def _changer(found: list[Change]) -> str:
+    """Returns the handover whose change is running, or ""."""
+    return next((each.handover for each in found if each.is_running), "")

@@ -11,7 +11,7 @@ from functools import cached_property, partial
 from itertools import count, islice
 from typing import Any, Final, Literal
 
-from lockd.workflows.databases import Address
+from lockd.workflows.databases import Address, changes
 from lockd.workflows.event import ehive, order
 from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, processes_of, validate
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
@@ -32,6 +32,7 @@ from lockd.workflows.event.values import (
     AlreadyRunning,
     EventJob,
     State,
+    database_of,
     label_of,
     lock_of,
     name_of,
@@ -206,8 +207,7 @@ class Events:
         if state_of(job) not in _UNSUCCESSFUL:
             raise WrongState(f"{process} {id} has not failed; only a failed or cancelled job can be retried")
         try:
-            if not job.damage and PROCESS_STEP not in job.done:
-                check_runnable(job.spec, self.settings.lookups)
+            self._check_can_run_again(job)
             if not job.state.is_final:
                 self._check_no_worker_runs(job)
         except Failed as error:
@@ -220,6 +220,14 @@ class Events:
             )
         rewind = partial(_rewind, request_id=request_id, out_of_order=out_of_order)
         return self.view(self.jobs.retry(KIND, job.id, by=by, rewind=rewind, has_failed=_has_failed))
+
+    def retry_obstacle(self, task: str) -> str:
+        """Returns the lasting reason why retry() would refuse a failed or cancelled job, or "". This asks lockd."""
+        try:
+            self._check_can_run_again(self.jobs.get(KIND, task))
+        except Failed as error:
+            return str(error)
+        return ""
 
     def delete(self, process: str, id: str) -> None:
         """Deletes one job, but not its descendants in eHive.
@@ -260,6 +268,22 @@ class Events:
     def ehive_job_of(self, job: Job) -> tuple[int, ehive.Origin]:
         """Returns the id and the origin of the eHive job that a stored job tracks."""
         return ehive_job_of(job.spec, EventMemory.of(job.memory), self.settings.lookups)
+
+    def _check_can_run_again(self, job: Job) -> None:
+        """Raises Failed if a job's process has yet to succeed, and its definition or its database is gone."""
+        if job.damage or PROCESS_STEP in job.done:
+            return
+        check_runnable(job.spec, self.settings.lookups)
+        database = database_of(job.spec["event"])
+        if database is None or self._process(job.spec["process"]).ignores_corrections:
+            return
+        with suppress(LockdError):  # The process then finds out by itself.
+            found = changes.changes_of(self.lockd, database)
+            if changes.content_after(found) == changes.DROPPED:
+                raise Failed(
+                    f"handover:{found[-1].handover} has dropped {database}, because another database supersedes it. "
+                    "If it exists again, submit the event again"
+                )
 
     def _check_no_worker_runs(self, job: Job) -> None:
         """Raises Failed if eHive's workers are running any of a failed job's other eHive jobs.

@@ -43,17 +43,19 @@ def run_in_ehive(
     poller: Poller,
     depth_max: int,
     on_blocked: Callable[[], None],
+    on_poll: Callable[[], None],
 ) -> Any:
     """Starts the eHive job, waits for its end, and returns its output. Raises Failed if it has failed.
 
-    `on_blocked` is called whenever `wait_for` rules or stopped analyses begin to hold the job up.
+    `on_blocked` is called whenever `wait_for` rules or stopped analyses begin to hold the job up, and `on_poll`
+    before each pause.
     """
     memory = EventMemory(run)
     try:
         if not memory.ready_since:
             with reporting_stalls(run):
                 _start(run, poller.address, id, origin)
-        remote = _follow(run, process, id, origin, poller, on_blocked)
+        remote = _follow(run, process, id, origin, poller, on_blocked, on_poll)
     except ehive.NoSuchJob:
         run.pause(RECHECK_S)  # Delete and Cancel remove the eHive job first, so give them time to stop this job too
         raise
@@ -68,11 +70,16 @@ def run_in_ehive(
     return output
 
 
-def repeat_in_ehive(run: Run, hive: Address, id: int, origin: ehive.Origin) -> None:
-    """Replaces a complete eHive job with a new one, which run_in_ehive() can start.
+def start_over_in_ehive(run: Run, hive: Address, id: int, origin: ehive.Origin) -> None:
+    """Discards what remains of an eHive job, and replaces it with a new one, which run_in_ehive() can start.
 
     Under its old id, eHive would take the jobs that it creates for those that are already done.
     """
+    EventMemory(run).must_start_over = True
+    with suppress(ehive.NoSuchJob):
+        while working := ehive.discard(hive, id, origin):
+            run.status(f"Waiting for {working} eHive jobs of the former run to end")
+            run.pause(RECHECK_S)
     timestamp = _now()
     new = replace(origin, timestamp=timestamp, repeats=int(run.spec["job"]))
     (new_id,) = ehive.add(hive, [(new.analysis, new.input)], above=id)
@@ -84,6 +91,7 @@ def repeat_in_ehive(run: Run, hive: Address, id: int, origin: ehive.Origin) -> N
         raise
     with suppress(ehive.NoSuchJob, ehive.JobInProgress):
         ehive.remove(hive, id, origin)  # Its row in the table `result` must not pass for the event's.
+    run.report(f"Starting over as job {new_id} in eHive, because the database has changed since the former run began")
 
 
 def wait_for_untracked(
@@ -144,7 +152,13 @@ def _now() -> str:
 
 
 def _follow(
-    run: Run, process: Process, id: int, origin: ehive.Origin, poller: Poller, on_blocked: Callable[[], None]
+    run: Run,
+    process: Process,
+    id: int,
+    origin: ehive.Origin,
+    poller: Poller,
+    on_blocked: Callable[[], None],
+    on_poll: Callable[[], None],
 ) -> ehive.JobState:
     """Polls the eHive job until it is complete, or has failed and nothing of it can run. Returns its last state."""
     memory = EventMemory(run)
@@ -179,6 +193,7 @@ def _follow(
             memory.stage = State.FAILED
         if memory.timeout_reason or remote.is_blocked or time.monotonic() - changed > ALERT_AFTER_S:
             _alert(run, remote)
+        on_poll()
         until_limit = limit_at - time.time()
         run.pause(min(wait, until_limit) if until_limit > 0 else wait)
 
@@ -196,7 +211,7 @@ def _failure(run: Run, remote: ehive.JobState) -> str:
     failure = "; ".join(reasons)
     if failure and remote.may_run:
         return f"{failure}. eHive goes on, and the genome's next event waits. {remote.remaining}"
-    if failure and remote.status is ehive.Status.COMPLETE:
+    if failure and remote.status is ehive.Status.COMPLETE and not EventMemory(run).correction:
         return f"{failure}. eHive has since finished, so a retry records the success without repeating any work"
     return failure
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from lockd.workflows.databases import Address, BadAddress
 from lockd.workflows.databases.fingerprint import digest
+from lockd.workflows.event.corrections import Correction, warning
 from lockd.workflows.event.ehive import JobState
 from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.portable import portable
@@ -60,7 +61,8 @@ class EventJob:
     `id` is unique within the process, and is the eHive job's id if there is one. `task` is the id of the stored job
     that tracks the run, or is empty if another program created it. `locks` are the names that a caller's prefixes must
     cover to see the job. `overtaken_by` is the id of a newer job that a retry of this one would run after.
-    `existed` is set in the result of a submission that has found the job instead of creating it.
+    `correction` is the change of its database because of which it cannot succeed. `existed` is set in the result of
+    a submission that has found the job instead of creating it.
     """
 
     process: str
@@ -79,28 +81,33 @@ class EventJob:
     completed: float | None = None
     locks: tuple[str, ...] = (ALL_LOCKS,)
     overtaken_by: str = ""
+    correction: Correction | None = None
     existed: bool = field(default=False, compare=False)
 
 
 def view_of(job: Job) -> EventJob:
     """Returns a job of this service as callers see it. A damaged job is named by its labels."""
     process, id = name_of(job)
+    memory, message = EventMemory.of(job.memory), job.damage or job.message
+    if memory.correction and state_of(job) is State.RUNNING and memory.correction["text"] not in message:
+        message = f"{warning(memory.correction, process)}. {message}"  # eHive's progress has replaced that report.
     return EventJob(
         process=process,
         id=id,
         task=job.id,
         event=_displayable(job.spec.get("event"), "event"),
         state=state_of(job),
-        message=mask_passwords(job.damage or job.message),
+        message=mask_passwords(message),
         waits_for=job.waits_for,
         waits_for_locks=job.waits_for_locks,
         steps=job.step_states(STEP_NAMES),
         progress_complete=job.progress_complete,
         progress_total=job.progress_total,
-        output=_displayable(EventMemory.of(job.memory).output, "output"),
+        output=_displayable(memory.output, "output"),
         created=job.created,
         completed=job.ended,
         locks=locks_of(job),
+        correction=memory.correction,
     )
 
 

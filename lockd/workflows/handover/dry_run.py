@@ -2,7 +2,7 @@
 
 import threading
 import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import Any
@@ -100,9 +100,11 @@ class _TransientRun:
         memory = Values()
         self.recall, self.remember = memory.recall, memory.remember
 
+    lockd = None
+
     def _ignore(self, *_args: object, **_kwargs: object) -> None: ...
 
-    show_output = report = status = notify = progress = set_mark = lock = take_slots = unlock = _ignore
+    show_output = report = status = notify = progress = set_mark = lock = take_slots = unlock = wait_until = _ignore
 
     def stored_spec(self) -> Mapping[str, Any]:
         return self.spec
@@ -110,8 +112,8 @@ class _TransientRun:
     def newer_marks(self, subject: str) -> Sequence[tuple[str, Mark]]:
         return ()
 
-    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
-        return nullcontext()
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[Callable[[], None]]:
+        return nullcontext(self._ignore)
 
     def lease_remaining(self) -> float:
         return KEEPALIVE_TIMEOUT_S  # A dry run holds no locks that could expire.

@@ -21,9 +21,11 @@ from lockd.workflows.jobs.values import Job, Level, State
 from lockd.workflows.memory import JobMemory, Values
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Failed, Mark, Step, Stopped
+from lockd_client import LockdClient
 from lockd_client.errors import LockdError
 
 DATABASE_BACKOFF_MAX_S = 10.0  # the longest delay between two attempts to write to the job database
+POLL_MIN_S, POLL_MAX_S = 0.2, 5.0  # the range of the intervals of wait_until()
 STABLE_S = 60.0  # a run that is still polling after this long has got past whatever killed its predecessors
 
 
@@ -75,6 +77,10 @@ class JobRun:
     @property
     def spec(self) -> Mapping[str, Any]:
         return self._job.spec
+
+    @property
+    def lockd(self) -> LockdClient:
+        return self._locks.client
 
     def stored_spec(self) -> Mapping[str, Any]:
         return self._until_answered(self._claim.stored_spec)
@@ -158,9 +164,19 @@ class JobRun:
         self._identities = {name: each for name, each in self._identities.items() if name not in names}
         self._locks.release([*before.keys() - self._identity_locks().keys(), *names])
 
-    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[Callable[[], None]]:
         self.check()
         return self._locks.recording(name, key, keep)
+
+    def wait_until(self, is_over: Callable[[], bool], owner: str, message: str) -> None:
+        waits = {"state": State.WAITING, "waits_for": [owner]}
+        self._write_trace(Trace(self._trace.steps), waits, [self.new_report(message, Level.INFO)])
+        interval = POLL_MIN_S
+        with self._without_slot():
+            while not is_over():
+                self.wait(interval)
+                interval = min(1.5 * interval, POLL_MAX_S)
+        self.write({"state": State.RUNNING, "waits_for": []})
 
     def check(self) -> None:
         with self._halted:
@@ -276,6 +292,10 @@ class JobRun:
     def was_cancelled(self) -> bool:
         """True if the job was cancelled or deleted, and nothing else keeps this worker from rolling it back."""
         return self._halts == {Halt.DELETED}
+
+    @property
+    def has_lost_locks(self) -> bool:
+        return Halt.LOST in self._halts
 
     def release_all(self) -> None:
         """Releases all locks that the steps took, but not the job's own lock. Raises Stopped."""

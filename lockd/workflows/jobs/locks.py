@@ -54,7 +54,7 @@ class JobLocks:
 
         `on_lost` is called as soon as a lock may have been lost, and must return quickly.
         """
-        self._client, self._owner, self._on_lost = client, owner, on_lost
+        self.client, self._owner, self._on_lost = client, owner, on_lost
         self._holds: list[_Held] = []
         self._doubtful: set[str] = set()  # names whose last acquire or release had an unknown outcome
         self._session: Session = client.open_session(ttl=TTL_S, owner=owner)
@@ -134,23 +134,27 @@ class JobLocks:
                     raise
 
     @contextmanager
-    def recording(self, name: str, key: str, keep: float) -> Iterator[None]:
+    def recording(self, name: str, key: str, keep: float) -> Iterator[Callable[[], None]]:
         """Holds the lock of a run record during a block, and records whether that has succeeded.
 
-        Such a lock has a lease of its own. Raises LocksLost, or TryAgain if it is not free.
+        The yielded function makes it leave no record instead. Such a lock has a lease of its own. Raises LocksLost, or
+        TryAgain if it is not free.
         """
-        lock = self._client.run_lock(name, key, keep=keep, ttl=TTL_S, owner=self._owner)
+        lock = self.client.run_lock(name, key, keep=keep, ttl=TTL_S, owner=self._owner)
         if not self._acquire(lock, blocking=False):
             raise TryAgain(f"{name} is locked")
-        held, has_succeeded = self._holds[-1], False
+        held, has_succeeded, withdrawn = self._holds[-1], False, threading.Event()
         try:
-            yield
+            yield withdrawn.set
             self.check()
             has_succeeded = True
         finally:
             self._holds.remove(held)
-            with suppress(LockdError):  # The record exists either way, and the lease ends by itself.
-                lock.release(succeeded=has_succeeded)
+            with suppress(LockdError):  # The record then shows no success, and the lease ends by itself.
+                if withdrawn.is_set():
+                    lock._roll_back([(0, lock.token)])  # noqa: SLF001 - no public method releases a hold as unused
+                else:
+                    lock.release(succeeded=has_succeeded)
 
     def check(self) -> None:
         """Raises LocksLost if any lock may have been lost.
@@ -172,7 +176,7 @@ class JobLocks:
         holders: dict[str, None] = {}
         waiters: dict[str, None] = {}
         for name, shared in names.items():
-            found = self._client.get(name, limit=HOLDERS_MAX)
+            found = self.client.get(name, limit=HOLDERS_MAX)
             for holder in found.holders:
                 if not (shared and holder.mode is Mode.SHARED) and holder.owner != self._owner:
                     holders[holder.owner] = None
@@ -194,7 +198,7 @@ class JobLocks:
         for held in self._holds.copy():
             if held.lock.time_to_stop() is not None:  # Only a release confirms that the job has stopped.
                 with suppress(LockdError):
-                    self._client.unlock(held.lock.token)
+                    self.client.unlock(held.lock.token)
         try:
             self._session.close()
         except LockdError as error:
@@ -214,28 +218,28 @@ class JobLocks:
         if not self._doubtful:
             return
         for held in self._holds:
-            if not self._client.check_token(held.lock.names[0][0], held.lock.token):
+            if not self.client.check_token(held.lock.names[0][0], held.lock.token):
                 raise _lost(held)
         known = {held.lock.token for held in self._holds}
         for name in sorted(self._doubtful):
-            found = self._client.get(name, limit=None)
+            found = self.client.get(name, limit=None)
             if any(waiter.session_id == self._session.id for waiter in found.waiters):
                 # The client is already withdrawing it.
                 raise TryAgain(f"an earlier request for {name} has not been withdrawn yet")
             for holder in found.holders:
                 if holder.session_id == self._session.id and holder.token not in known:
-                    self._client.unlock(holder.token)
+                    self.client.unlock(holder.token)
         self._doubtful.clear()
 
     def _is_current(self, lock: Lock) -> bool:
         try:
-            return bool(self._client.check_token(lock.names[0][0], lock.token))
+            return bool(self.client.check_token(lock.names[0][0], lock.token))
         except LockdError:
             return lock.owned
 
     def _lock(self, names: dict[str, bool], slots: int = 0) -> Lock:
         wanted = [Slots(name, slots=slots) if slots else (name, shared) for name, shared in sorted(names.items())]
-        return self._client.lock_all(wanted, session=self._session, owner=self._owner)
+        return self.client.lock_all(wanted, session=self._session, owner=self._owner)
 
     def _acquire(self, lock: Lock, *, blocking: bool) -> bool:
         names = {name for name, _ in lock.names}

@@ -139,6 +139,8 @@ class Worker:
             with suppress(ClaimLost, Cancelled, DatabaseDown):  # another worker will find the job in its present state
                 claim.write({"state": State.QUEUED, "waits_for": []})
                 if self._stopping:
-                    claim.report_shutdown()
+                    claim.report_interruption(claims.WORKER_STOPPED)
+                elif run.has_lost_locks or isinstance(error, LocksLost):
+                    claim.report_interruption(claims.LOCKS_LOST)
             if isinstance(error, OutOfThreads):
                 raise

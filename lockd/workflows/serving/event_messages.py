@@ -51,6 +51,8 @@ def job_message(job: EventJob, bytes_max: int = RESPONSE_BYTES) -> pb.Job:
         completed_ms=milliseconds(job.completed),
         overtaken_by=job.overtaken_by,
     )
+    if found := job.correction:
+        message.correction.CopyFrom(pb.Correction(kind=found["kind"], handover=found["handover"], url=found["url"]))
     if job.event is not None and not _fill(message.event, job.event, bytes_max - message.ByteSize()):
         message.ClearField("event")
         message.omitted.append("event")

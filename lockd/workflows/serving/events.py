@@ -98,7 +98,11 @@ class EventService:
     async def Get(self, message: pb.GetRequest, caller: Caller) -> pb.GetResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.READ)
         reports = await self._api.reports(KIND, job.task, REPORT_BYTES) if job.task else []
-        return pb.GetResponse(job=await self._api.run(partial(job_message, job)), reports=reports)
+        converted = await self._api.run(partial(job_message, job))
+        is_unsuccessful = job.state in (event.State.FAILED, event.State.CANCELLED)
+        if job.task and is_unsuccessful and not self._health.problem:  # An outage of lockd would delay the answer.
+            converted.cannot_retry = await self._api.run_slow(partial(self._events.retry_obstacle, job.task))
+        return pb.GetResponse(job=converted, reports=reports)
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)

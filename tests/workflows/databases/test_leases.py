@@ -51,6 +51,8 @@ class Job:
 
     def __init__(self, pool):
         self._pool = pool
+        self.lockd = None
+        self.spec = {}
         self.remaining = 600.0
         self.halted = False
         self.is_awake = threading.Event()
@@ -75,7 +77,7 @@ class Job:
         return remaining
 
     def recording(self, name, key, keep):
-        return nullcontext()
+        return nullcontext(lambda: None)
 
     def is_halted(self):
         return self.halted

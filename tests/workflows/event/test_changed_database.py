@@ -1,12 +1,13 @@
-"""Tests that a job never succeeds on a mixture of two versions of its event's database.
+"""Tests that a job never succeeds on a mixture of two versions of its event's database, or on withdrawn content.
 
 Handovers and events both run on the real engine, with separate job databases. A function stands in for each command.
 """
 
 import itertools
+import shlex
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -14,20 +15,25 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.workflows import databases, handover, subprocesses
-from lockd.workflows.databases import changes
+from lockd.workflows.databases import changes, stalls
+from lockd.workflows.databases.sqlite import live
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 from lockd.workflows.databases.sqlite.live import InUse
+from lockd.workflows.databases.waits import Wait
 from lockd.workflows.event import EventJob, Events, State, build_workflow, polling, reading
 from lockd.workflows.handover.steps import metadata
+from lockd.workflows.jobs import WrongState, claims
 from lockd.workflows.jobs.locks import JobLocks, LocksLost
-from lockd.workflows.steps import Failed
+from lockd.workflows.serving.event_messages import job_message
+from lockd.workflows.steps import Failed, Stopped
 from lockd.workflows.subprocesses import CommandResult
 from lockd_client import LockdClient, PermissionDenied, Unavailable
+from lockd_client.proto import event_pb2 as pb
 from tests.support.eventually import eventually
-from tests.workflows.event.progress import is_now, messages, submit
+from tests.workflows.event.progress import define, is_now, messages, submit
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
-from tests.workflows.inline import InlineWorker, run_job
+from tests.workflows.inline import InlineWorker, idle, run_job
 
 pytestmark = pytest.mark.slow
 
@@ -42,18 +48,25 @@ class Site:
         self.runs: list[int] = []
         """The number of genes that each run of the command has found at its start."""
         self.meanwhile: Iterator[Callable[[], object]] = iter(())
+        self.pause: Callable[[float], object] = lambda _seconds: None
+        """The function with which the running command's job sleeps."""
         self._numbers = itertools.count(1)
 
     def hand_over(self, genes: int, name: str = samples.CORE, place: str = "staging", **meta: str) -> None:
+        """Runs a handover, whose ID is the next of h1, h2, …"""
         token = f"h{next(self._numbers)}"
         source = samples.sqlite(self.service.folder / token / f"{name}.db", genes=genes, **meta)
         (self.service.folder / place).mkdir(exist_ok=True)
         self.service.submit(source, token, databases.Address.of(f"sqlite:///{self.service.folder}/{place}/{name}.db"))
+        self.resume(token)
+
+    def resume(self, token: str) -> None:
         run_job(self.service.jobs, self.service.client, handover.build_workflow(self.service.settings), token)
 
-    def command(self, *_arguments: object, **_options: object) -> CommandResult:
+    def command(self, _command, _input, _environment, pause, *_arguments: object, **_options: object) -> CommandResult:
         with databases.connected(self.target) as connection:
             self.runs.append(connection.exec_driver_sql("SELECT COUNT(*) FROM gene").scalar_one())
+        self.pause = pause
         result = next(self.meanwhile, lambda: None)()
         return result if isinstance(result, CommandResult) else CommandResult(0, "", "")
 
@@ -67,7 +80,13 @@ class Site:
 
     def work(self, job: EventJob, *in_waits: Callable[[], object]) -> EventJob:
         InlineWorker(self.events.jobs, self.service.client).work(build_workflow(self.events), job.task, *in_waits)
+        return self.now(job)
+
+    def now(self, job: EventJob) -> EventJob:
         return self.events.get(job.process, job.id)
+
+    def retry(self, job: EventJob) -> EventJob:
+        return self.events.retry(job.process, job.id)
 
 
 @pytest.fixture
@@ -77,84 +96,189 @@ def site(tmp_path: Path, events: Events, lockd_client: LockdClient, monkeypatch)
     site = Site(Service(tmp_path / "handovers", lockd_client), events)
     monkeypatch.setattr(subprocesses, "run", site.command)
     monkeypatch.setattr(polling, "REST_MAX_S", 0)
+    monkeypatch.setattr(reading, "WATCH_INTERVAL_S", 0)
     with closing(site.service.jobs.database):
         site.hand_over(3)
         yield site
 
 
+def raising(error: BaseException) -> Callable[..., None]:
+    return Mock(side_effect=error)
+
+
+def kind_of(job: EventJob) -> str | None:
+    return job.correction and job.correction["kind"]
+
+
+# ---- commands
+
+
 @pytest.mark.parametrize("options", ["", "?mode=ro"])
-def test_command_runs_again_if_a_correction_replaces_its_database_meanwhile(site, jobs, options):
-    job = site.dump(lambda: site.hand_over(4), job=site.submit(options=options))
-    assert job.state is State.COMPLETE
+def test_correction_fails_the_job_without_a_second_run_or_follow_ups_and_a_retry_succeeds(site, options):
+    job = site.dump(lambda: site.hand_over(4), job=site.submit("first", options))
+    assert job.state is State.FAILED
+    assert f"handover:h2 replaced {site.target} while lead was running, so its output may mix two" in job.message
+    assert f"`lockd event retry lead {job.id}`" in job.message
+    assert '"ignore_corrections": true' in job.message
+    assert job.output["exit_status"] == 0
+    assert site.runs == [3]
+    assert site.events.jobs.list(kind="event", labels={"process": "list"}).jobs == ()
+    assert site.retry(job).correction is None
+    assert site.dump(job=job).state is State.COMPLETE
     assert site.runs == [3, 4]
-    assert f"list runs again, because handover:h2 has changed {site.target} meanwhile" in messages(jobs, job)
 
 
-def test_command_that_fails_beside_a_correction_runs_again(site):
-    def fail() -> CommandResult:
+def test_running_job_reports_a_correction_once_and_links_to_its_handover(site, jobs, monkeypatch):
+    submit_to = site.service.jobs.submit
+
+    def submit_with_console(kind, submission):
+        submission.spec["console"] = "https://handovers.example.org/ui/"
+        return submit_to(kind, submission)
+
+    def correct() -> None:
         site.hand_over(4)
-        return CommandResult(1, "", "database is locked")
+        site.pause(0)
+        site.pause(0)
+        seen.append(job_message(site.now(job)))
 
-    assert site.dump(fail).state is State.COMPLETE
+    monkeypatch.setattr(site.service.jobs, "submit", submit_with_console)
+    job, seen = site.submit(), []
+    site.dump(correct, job=job)
+    url = "https://handovers.example.org/ui/handover?token=h2"
+    assert seen[0].state == pb.RUNNING
+    assert seen[0].correction == pb.Correction(kind="REPLACED", handover="h2", url=url)
+    assert seen[0].message.endswith("The job will fail when list ends")
+    assert messages(jobs, job).count(seen[0].message) == 1
 
 
-def test_command_runs_again_if_a_rollback_restores_its_database_meanwhile(site, monkeypatch):
-    def fail(*_arguments: object) -> None:
-        raise Failed("no metadata")
-
-    monkeypatch.setattr(metadata, "_load", fail)
-    assert site.dump(lambda: site.hand_over(4)).state is State.COMPLETE
-    assert site.runs == [3, 3]
-    assert [each.key == changes.UNKNOWN for each in changes.changes_of(site.events.lockd, site.target)] == [1, 0, 0]
-
-
-def test_command_runs_once_if_a_handover_fails_before_its_swap(site, monkeypatch):
-    def copy_and_fail(*arguments, copy=databases.copy, **options) -> None:
-        copy(*arguments, **options)
-        raise Failed("no room")
-
-    monkeypatch.setattr(databases, "copy", copy_and_fail)
-    assert site.dump(lambda: site.hand_over(4)).state is State.COMPLETE
+@pytest.mark.parametrize(
+    ("result", "words"),
+    [
+        (CommandResult(1, "", "database is locked"), "database is locked"),
+        (CommandResult(-15, "", "", has_timed_out=True), "time limit"),
+    ],
+)
+def test_command_that_fails_beside_a_correction_gives_both_reasons(site, result, words):
+    job = site.dump(lambda: site.hand_over(4) or result)
+    assert words in job.message
+    assert "Also, handover:h2 replaced" in job.message
     assert site.runs == [3]
 
 
-def test_command_runs_once_if_it_locks_its_database_and_hands_it_over_to_another_place(site, lockd_client):
+def test_job_that_is_cancelled_after_a_correction_says_that_its_output_may_be_mixed(site):
+    def correct_and_cancel() -> None:
+        site.hand_over(4)
+        site.events.cancel(job.process, job.id)
+
+    job = site.submit()
+    job = site.dump(correct_and_cancel, job=job)
+    assert job.state is State.CANCELLED
+    assert job.message.endswith(f"replaced {site.target} while list was running, so its output may mix two versions.")
+    assert kind_of(job) == "REPLACED"
+
+
+def test_job_that_is_cancelled_without_a_correction_has_no_warning(site):
+    job = site.submit()
+    assert site.dump(lambda: site.events.cancel(job.process, job.id), job=job).message == "Event cancelled."
+
+
+@pytest.mark.parametrize(("genes", "state", "runs"), [(4, State.FAILED, [3]), (3, State.COMPLETE, [3, 3])])
+def test_command_that_was_cut_off_starts_again_only_on_the_same_content(site, genes, state, runs):
+    job = site.dump(raising(Stopped()))
+    site.hand_over(genes)
+    assert site.dump(job=job).state is state
+    assert site.runs == runs
+
+
+def test_command_that_a_lost_lock_cuts_off_is_reported_as_interrupted(site, jobs):
+    job = site.dump(raising(LocksLost()))
+    assert messages(jobs, job)[-1].startswith(f"Interrupted, because {claims.LOCKS_LOST}")
+
+
+def test_process_that_ignores_corrections_can_hand_over_its_own_database(site):
+    define(site.events, "list", ignores_corrections=True)
+    job = site.dump(lambda: site.hand_over(4) or site.pause(0))
+    assert (job.state, job.correction) == (State.COMPLETE, None)
+    assert site.runs == [3]
+
+
+def test_command_may_lock_its_database_and_hand_it_over_to_another_place(site, lockd_client):
     def lock_and_publish() -> None:
         with lockd_client.lock(site.target.resource, wait=0):
             pass
-        site.hand_over(3, place="live")
+        site.hand_over(4, place="live")
 
     assert site.dump(lock_and_publish).state is State.COMPLETE
-    assert site.runs == [3]
 
 
-def test_command_that_hands_over_its_own_database_succeeds_in_its_second_run(site):
-    assert site.dump(*[lambda: site.hand_over(4)] * 9).state is State.COMPLETE
-    assert site.runs == [3, 4]
+def test_stalled_handover_names_the_process_that_is_running_on_its_target(site, lockd_client):
+    def explain() -> str:
+        wait = Wait(site.target, is_in_use=True)
+        return stalls._blame_events(wait, lambda database: changes.reading_processes(lockd_client, database))
+
+    seen = []
+    site.dump(lambda: seen.append(explain()))
+    assert "an event is running list on it" in seen[0]
+    assert explain() == ""
 
 
-def test_first_run_is_repeated_even_for_the_same_content_since_the_target_may_have_been_edited(site):
-    site.dump(lambda: site.hand_over(3))
-    assert site.runs == [3, 3]
+# ---- which handovers count
 
 
-def test_content_of_a_swap_that_has_failed_is_not_taken_for_the_databases(site, monkeypatch):
-    def fail_to_swap() -> None:
-        with monkeypatch.context() as patch:
-            patch.setattr(sqlite_swap, "replace", lambda *_: 1 / 0)
-            site.hand_over(4)
-
-    site.dump(fail_to_swap, lambda: site.hand_over(4))
-    assert site.runs == [3, 3, 4]
+def test_job_succeeds_if_the_same_content_is_handed_over_again(site):
+    assert site.dump(lambda: site.hand_over(3)).state is State.COMPLETE
 
 
-def test_two_changes_to_unknown_content_are_not_taken_for_the_same(site, lockd_client):
-    def roll_back(name: str) -> None:
-        with lockd_client.run_lock(changes._prefix_of(site.target) + name, changes.UNKNOWN, keep=changes.KEEP_S):
-            pass
+@pytest.mark.parametrize(("genes", "kind"), [(4, "ROLLED_BACK"), (3, None)])
+def test_rollback_fails_the_job_only_if_the_withdrawn_content_differed(site, monkeypatch, genes, kind):
+    monkeypatch.setattr(metadata, "_load", raising(Failed("no metadata")))
+    job = site.dump(lambda: site.hand_over(genes))
+    assert kind_of(job) == kind
+    assert job.state is (State.FAILED if kind else State.COMPLETE)
+    assert changes.unsettled_by(site.events.lockd, site.target) == ""
 
-    site.dump(lambda: roll_back("a"), lambda: roll_back("b"))
-    assert site.runs == [3, 3, 3]
+
+def test_job_succeeds_if_a_handover_fails_while_it_waits_for_its_swap(site, monkeypatch):
+    monkeypatch.setattr(live, "overwrite", raising(Failed("no room")))
+    assert site.dump(lambda: site.hand_over(4)).state is State.COMPLETE
+    assert changes.unsettled_by(site.events.lockd, site.target) == ""
+
+
+@pytest.mark.parametrize(("error", "kind"), [(Stopped(), None), (Failed("disk I/O error"), "UNKNOWN")])
+def test_swap_that_ends_just_before_its_commit_counts_only_if_its_outcome_is_unknown(site, monkeypatch, error, kind):
+    def overwrite(target, _content, check, before_commit, **_options) -> None:
+        before_commit(live.schema_version(target, check))
+        raise error
+
+    def correct() -> None:
+        site.hand_over(4)
+        eventually(lambda: not any(each.is_running for each in changes.changes_of(site.events.lockd, site.target)))
+
+    monkeypatch.setattr(live, "overwrite", overwrite)
+    job = site.dump(correct)
+    assert kind_of(job) == kind
+    assert job.state is (State.FAILED if kind else State.COMPLETE)
+
+
+@pytest.mark.parametrize("has_happened", [True, False])
+def test_job_awaits_the_outcome_of_a_swap_that_is_running_when_its_command_ends(site, lockd_client, has_happened):
+    locks = JobLocks(lockd_client, "handover:h2", lambda: None)
+    with closing(locks), ExitStack() as swap:
+        withdraw = Mock()
+
+        def begin() -> None:
+            name = f"{changes._stem(site.target)}/swap"
+            withdraw.side_effect = swap.enter_context(locks.recording(name, "other", changes.KEEP_S))
+
+        def end() -> None:
+            if not has_happened:
+                withdraw()
+            swap.close()
+            eventually(lambda: not any(each.is_running for each in changes.changes_of(lockd_client, site.target)))
+
+        site.meanwhile = iter([begin])
+        job = site.work(site.submit(), end)
+    assert job.state is (State.FAILED if has_happened else State.COMPLETE)
 
 
 def test_change_that_outlasts_its_jobs_locks_is_not_recorded_as_a_success(lockd_client):
@@ -164,108 +288,195 @@ def test_change_that_outlasts_its_jobs_locks_is_not_recorded_as_a_success(lockd_
     assert not lockd_client.run_record("change", "content").succeeded
 
 
-def test_job_fails_if_every_run_meets_a_correction_and_succeeds_in_a_retry(site, monkeypatch):
-    monkeypatch.setattr(reading, "RUNS_MAX", 2)
-    job = site.dump(lambda: site.hand_over(4), lambda: site.hand_over(5))
-    assert job.state is State.FAILED
-    assert "was changed during each of 2 runs, last by handover:h3" in job.message
-    assert "VACUUM the file" in job.message
-    site.events.retry(job.process, job.id)
-    assert site.dump(lambda: site.hand_over(6), job=job).state is State.COMPLETE
-    assert site.runs == [3, 4, 5, 6]
-
-
-def test_job_fails_if_a_new_assembly_drops_its_database_meanwhile(site):
+def test_job_fails_if_a_new_assembly_drops_its_database_and_cannot_be_retried(site):
     job = site.dump(lambda: site.hand_over(4, samples.CORE[:-1] + "9"))
-    assert job.state is State.FAILED
-    assert f"handover:h2 has dropped {site.target} meanwhile" in job.message
+    assert (job.state, kind_of(job)) == (State.FAILED, "DROPPED")
+    assert "lockd event retry" not in job.message
+    assert site.events.retry_obstacle(job.task).startswith(f"handover:h2 has dropped {site.target}")
+    with pytest.raises(WrongState, match="handover:h2 has dropped"):
+        site.retry(job)
+    define(site.events, "list", ignores_corrections=True)
+    assert site.retry(job).state is State.SUBMITTED
 
 
 def test_job_succeeds_if_its_database_is_superseded_but_kept_because_it_is_in_use(site, monkeypatch):
-    def keep(*_arguments: object) -> None:
-        raise InUse
+    monkeypatch.setattr(sqlite_swap, "drop", raising(InUse()))
 
-    monkeypatch.setattr(sqlite_swap, "drop", keep)
-    assert site.dump(lambda: site.hand_over(4, samples.CORE[:-1] + "9")).state is State.COMPLETE
+    def supersede() -> None:
+        site.hand_over(4, samples.CORE[:-1] + "9")
+        eventually(lambda: len(changes.changes_of(site.events.lockd, site.target)) == 1)
+
+    assert site.dump(supersede).state is State.COMPLETE
 
 
-def test_command_waits_for_a_swap_that_is_in_progress(site, serve, monkeypatch):
+# ---- the start of a job
+
+
+@pytest.mark.parametrize(("is_kept", "genes"), [(True, 4), (False, 3)])
+def test_command_starts_only_once_a_swap_is_final_or_rolled_back(site, serve, monkeypatch, is_kept, genes):
     submitted = []
 
-    def swap_late(*arguments, replace=sqlite_swap.replace) -> None:
+    def load_late(*arguments, load=metadata._load):
         submitted.append(site.submit())
         assert is_now(site.events, submitted[0], State.WAITING).waits_for == ("handover:h2",)
-        replace(*arguments)
+        if not is_kept:
+            raise Failed("no metadata")
+        return load(*arguments)
 
-    monkeypatch.setattr(sqlite_swap, "replace", swap_late)
+    monkeypatch.setattr(metadata, "_load", load_late)
     serve(site.events)
     site.hand_over(4)
     is_now(site.events, submitted[0], State.COMPLETE)
-    assert site.runs == [4]
+    assert site.runs == [genes]
     eventually(lambda: not list(site.events.lockd.list()))
 
 
-def test_token_that_may_not_read_the_changes_fails_the_job_before_its_command_runs(site, monkeypatch):
-    def refuse(*_arguments: object) -> None:
-        raise PermissionDenied
+def interrupt_after_swap(site: Site) -> None:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(metadata, "_load", raising(Stopped()))
+        site.hand_over(4)
 
-    monkeypatch.setattr(changes, "changes_of", refuse)
+
+def test_command_waits_for_a_handover_that_was_interrupted_after_its_swap(site):
+    interrupt_after_swap(site)
+    assert site.work(site.submit(), idle, lambda: site.resume("h2")).state is State.COMPLETE
+    assert site.runs == [4]
+
+
+def test_job_fails_without_a_run_if_nobody_goes_on_with_such_a_handover(site, lockd_client, monkeypatch):
+    interrupt_after_swap(site)
+    monkeypatch.setattr(reading, "ABANDONED_AFTER_S", 0)
+    job = site.dump()
+    assert job.state is State.FAILED
+    assert site.runs == []
+    assert lockd_client.forget_run(*shlex.split(job.message.split("`")[1])[3:])
+    assert site.dump(job=site.retry(job)).state is State.COMPLETE
+
+
+def test_handover_that_fails_before_its_copy_leaves_anothers_swap_unsettled(site, monkeypatch):
+    interrupt_after_swap(site)
+    monkeypatch.setattr(databases, "copy", raising(Failed("no room")))
+    site.hand_over(5)
+    assert changes.unsettled_by(site.events.lockd, site.target) == "h2"
+
+
+def test_handover_waits_out_an_outage_of_lockd_instead_of_repeating_its_final_copy(site, monkeypatch):
+    def finalize_and_lose_lockd(*arguments, finalize=sqlite_swap.finalize) -> None:
+        finalize(*arguments)
+        monkeypatch.setattr(changes, "unsettled_by", Mock(side_effect=[Unavailable, "h2"]))
+
+    monkeypatch.setattr(sqlite_swap, "finalize", finalize_and_lose_lockd)
+    monkeypatch.setattr(changes, "OUTAGE_PAUSE_S", 0)
+    site.hand_over(4)
+    assert site.service.jobs.get("handover", "h2").state == "SUCCEEDED"
+    assert site.events.lockd.run_record(*changes.unsettled_record(site.target)) is None
+
+
+def test_token_that_may_not_read_the_changes_fails_the_job_before_its_command_runs(site, monkeypatch):
+    monkeypatch.setattr(changes, "changes_of", raising(PermissionDenied()))
     assert site.dump().message.endswith("Add the prefix job: to it")
     assert site.runs == []
 
 
 def test_command_that_ends_while_lockd_is_briefly_down_is_not_repeated(site, monkeypatch):
     changes_of = changes.changes_of
-    site.meanwhile = iter([lambda: monkeypatch.setattr(changes, "changes_of", Mock(side_effect=Unavailable))])
+
+    def lose_lockd() -> None:
+        monkeypatch.setattr(changes, "changes_of", raising(Unavailable()))
+        site.pause(0)
+
+    site.meanwhile = iter([lose_lockd])
     job = site.work(site.submit(), lambda: monkeypatch.setattr(changes, "changes_of", changes_of))
     assert job.state is State.COMPLETE
     assert site.runs == [3]
 
 
-def test_command_that_reaches_its_time_limit_beside_a_correction_is_not_repeated(site):
-    def hang() -> CommandResult:
-        site.hand_over(4)
-        return CommandResult(-15, "", "", has_timed_out=True)
-
-    assert site.dump(hang).state is State.FAILED
-    assert site.runs == [3]
+# ---- eHive
 
 
-def test_ehive_job_is_replaced_with_a_new_one_after_a_correction(site, hive):
-    def finish(id: int) -> None:
-        hive.execute("INSERT INTO result VALUES (:id, :output)", id=id, output=f'{{"run": {id}}}')
-        hive.set(id, "DONE")
+def finish(hive, id: int) -> None:
+    hive.execute("INSERT INTO result VALUES (:id, :output)", id=id, output=f'{{"run": {id}}}')
+    hive.set(id, "DONE")
 
-    job = site.work(site.submit("assembled"), lambda: site.hand_over(4), lambda: finish(1))
-    assert not job.state.is_final
+
+def fail_by_correction(site: Site, hive) -> EventJob:
+    job = site.work(site.submit("assembled"), lambda: hive.set(1, "RUN"), lambda: site.hand_over(4), idle)
+    assert (job.state, kind_of(job)) == (State.SUBMITTED, "REPLACED")  # Its worker has stopped.
+    finish(hive, 1)
+    return site.work(job)
+
+
+def test_ehive_job_fails_once_after_a_correction_and_its_retry_is_a_new_job(site, hive):
+    job = fail_by_correction(site, hive)
+    assert job.state is State.FAILED
+    assert "`lockd event retry dump_dna 1`" in job.message
+    assert hive.jobs() == {1: "DONE"}
+    site.work(site.retry(job))
     assert hive.jobs() == {2: "READY"}
     assert site.events.foreign_jobs("dump_dna") == ()
-    job = site.work(job, lambda: finish(2))
+    job = site.work(job, lambda: finish(hive, 2))
     assert (job.id, job.state, job.output) == ("1", State.COMPLETE, {"run": 2})
 
 
-def test_cancellation_removes_the_ehive_job_of_a_repetition(site, hive):
-    job = site.work(site.submit("assembled"), lambda: site.hand_over(4), lambda: hive.set(1, "DONE"))
-    site.events.cancel(job.process, job.id)
-    assert hive.jobs() == {}
+def test_running_ehive_job_keeps_the_correction_in_its_message(site, hive):
+    def progress() -> None:
+        hive.execute("INSERT INTO job_progress (job_id, message) VALUES (1, 'half done')")
+
+    job, seen = site.submit("assembled"), []
+    site.work(job, lambda: hive.set(1, "RUN"), lambda: site.hand_over(4), progress, lambda: seen.append(site.now(job)))
+    assert seen[0].message.endswith("The job will fail when dump_dna ends. half done")
+
+
+def test_correction_does_not_count_while_ehive_has_not_claimed_the_job(site, hive):
+    job = site.work(site.submit("assembled"), lambda: site.hand_over(4), lambda: finish(hive, 1))
+    assert (job.state, job.output) == (State.COMPLETE, {"run": 1})
 
 
 def test_correction_is_noticed_if_it_came_while_the_event_service_was_down(site, hive):
     job = site.work(site.submit("assembled"))
     site.hand_over(4)
     hive.set(1, "DONE")
-    site.work(job)
+    assert site.work(job).state is State.FAILED
+
+
+def test_retry_is_a_new_run_even_if_the_records_of_the_correction_are_gone(site, hive, monkeypatch):
+    job = fail_by_correction(site, hive)
+    monkeypatch.setattr(changes, "changes_of", lambda *_: [])
+    site.work(site.retry(job))
     assert hive.jobs() == {2: "READY"}
 
 
-@pytest.mark.parametrize("cause", ["correction", "age", None])
-def test_retry_does_not_mix_finished_ehive_jobs_with_those_of_another_version(site, hive, monkeypatch, cause):
-    job = site.work(site.submit("assembled"), lambda: hive.set(1, "FAILED"), lambda: None)
+def test_cancellation_removes_the_ehive_job_of_a_new_run(site, hive):
+    job = site.work(site.retry(fail_by_correction(site, hive)))
+    site.events.cancel(job.process, job.id)
+    assert hive.jobs() == {}
+    assert site.work(job).message == "Event cancelled."
+
+
+@pytest.mark.parametrize("cause", ["correction", "age", "same content", None])
+def test_retry_builds_on_finished_ehive_jobs_only_if_the_content_is_the_same(site, hive, monkeypatch, cause):
+    def fail_in_fan() -> None:
+        hive.set(1, "DONE")
+        hive.fan_out(1, ["DONE", "FAILED"])
+
+    job = site.work(site.submit("assembled"), fail_in_fan, idle)
     assert job.state is State.FAILED
-    if cause == "correction":
-        site.hand_over(4)
-    elif cause == "age":
-        monkeypatch.setattr(reading, "time", SimpleNamespace(time=lambda: time.time() + changes.KEEP_S + 1))
-    site.events.retry(job.process, job.id)
-    site.work(job, lambda: hive.set(1, "DONE"))
-    assert hive.jobs() == ({2: "READY"} if cause else {1: "DONE"})
+    if cause == "age":
+        later = SimpleNamespace(time=lambda: time.time() + changes.KEEP_S + 1, monotonic=time.monotonic)
+        monkeypatch.setattr(reading, "time", later)
+    elif cause:
+        site.hand_over(4 if cause == "correction" else 3)
+    site.work(site.retry(job))
+    if cause in ("correction", "age"):
+        assert hive.jobs() == {2: "DONE", 3: "DONE", 4: "DONE", 5: "READY"}
+    else:
+        assert hive.jobs() == {1: "DONE", 2: "SEMAPHORED", 3: "DONE", 4: "READY"}
+
+
+def test_new_run_waits_for_an_ehive_job_of_the_former_run_that_has_just_been_claimed(site, hive):
+    job = site.retry(fail_by_correction(site, hive))
+    part = hive.job("part", "RUN", led_by=1)
+    site.work(job, idle)
+    assert hive.jobs() == {1: "DONE", part: "RUN"}
+    site.work(job, lambda: hive.set(part, "FAILED"))
+    assert hive.jobs() == {part: "DONE", 3: "READY"}

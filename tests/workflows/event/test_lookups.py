@@ -259,6 +259,14 @@ def test_invalid_time_limit_is_refused_with_its_field_and_its_range(load, limit)
         load({}, {"a": {"command": "dump", "time_limit": limit}})
 
 
+def test_ignore_corrections_is_a_boolean_for_commands_and_pipelines(load):
+    ignoring = {"ignore_corrections": True}
+    found = load({}, {"a": {"command": "dump"} | ignoring, "b": HIVE | ignoring, "c": HIVE})
+    assert [process.ignores_corrections for process in found.processes.values()] == [True, True, False]
+    with pytest.raises(ConfigError, match="a.ignore_corrections: must be true or false"):
+        load({}, {"a": {"command": "dump", "ignore_corrections": "false"}})
+
+
 def test_passwords_in_a_hive_uri_and_in_a_command_are_among_the_services_secrets(load):
     found = load({"start": ["a", "b"]}, {"a": HIVE, "b": {"command": "dump mysql://ada:An0ther@db2/genes"}})
     assert Settings(lookups=found).secrets() >= {"S3cret", "An0ther"}

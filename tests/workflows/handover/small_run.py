@@ -18,6 +18,8 @@ class SmallRun:
     called before and after each call that a step makes to the run.
     """
 
+    lockd = None
+
     def __init__(self, client: LockdClient, spec: Mapping[str, Any], job_id: str = "job-1") -> None:
         self.client = client
         self.spec = spec
@@ -97,9 +99,12 @@ class SmallRun:
             if lock := self._locks.pop(name, None):
                 lock.release()
 
-    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[None]:
+    def recording(self, name: str, key: str, keep: float) -> AbstractContextManager[Callable[[], None]]:
         """Records nothing. event/test_changed_database.py covers that, with the real engine."""
-        return nullcontext()
+        return nullcontext(lambda: None)
+
+    def wait_until(self, is_over: Callable[[], bool], owner: str, message: str) -> None:
+        raise AssertionError("only the jobs of events wait in this way")
 
     def check(self) -> None:
         self.moment()

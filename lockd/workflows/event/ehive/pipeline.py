@@ -2,7 +2,7 @@
 
 A new job is blocked by a semaphore of its own, like an eHive job that waits for jobs in another database. No worker
 claims it until start() opens that semaphore. The jobs that eHive creates from it are eHive's own, and only
-reset_failed() changes their status.
+reset_failed() and discard() change their status.
 
 A function that is given an `origin` changes a job only if it matches, and otherwise treats it as missing.
 
@@ -135,6 +135,27 @@ def reset_failed(address: Address, id: int, origin: Origin | None = None) -> int
         for analysis, count in reset.items():
             _count(connection, pipeline, analysis, {tables.FAILED: -count, tables.READY: count})
     return reset.total()
+
+
+def discard(address: Address, id: int, origin: Origin) -> int:
+    """Marks a job and its unfinished descendants as done, and returns how many are left because workers run them.
+
+    Failed jobs would otherwise block the analyses that `wait_for` theirs. Like the jobs that the beekeeper discards,
+    they get no time of completion, so another event that shares one fails. Funnels are discarded too. Raises NoSuchJob.
+    """
+    with open_hive(address, write=True) as connection:
+        _job(connection, address, id, origin)
+        jobs, pipeline = Dependencies(connection).descendants_of(id), _pipeline(connection, address)
+        found: Counter[tuple[int, str]] = Counter()
+        idle = [*jobs.semaphored, *jobs.ready, *jobs.failed]
+        for ids in batches(idle):
+            is_idle = job.c.job_id.in_(ids) & job.c.status.in_((tables.SEMAPHORED, tables.READY, tables.FAILED))
+            rows = connection.execute(select(job.c.analysis_id, job.c.status).where(is_idle).with_for_update())
+            found.update((row.analysis_id, row.status) for row in rows)
+            connection.execute(update(job).where(is_idle).values(status="DONE", when_completed=None))
+        for (analysis, status), count in found.items():
+            _count(connection, pipeline, analysis, {status: -count, "DONE": count})
+    return len(jobs.working) + len(idle) - found.total()  # A worker may have claimed one since it was read.
 
 
 def withdraw(address: Address, jobs: Mapping[int, Origin | None]) -> None:
