@@ -186,6 +186,13 @@ SUITES = [
         "--seed",
     ),
     Suite(
+        "corrections",
+        "150 corrections at random moments fail only the jobs whose content they change.",
+        10,
+        ("tests.suites.corrections.run",),
+        "--seed",
+    ),
+    Suite(
         "ehive",
         "Events run in a real eHive pipeline. Needs a checkout in EHIVE_ROOT_DIR.",
         10,

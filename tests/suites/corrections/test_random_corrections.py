@@ -1,0 +1,14 @@
+"""Runs a small part of `make suite NAME=corrections`."""
+
+import pytest
+
+from tests.suites.corrections.run import Trial, made
+
+
+@pytest.mark.external
+def test_no_job_succeeds_on_mixed_content_or_fails_for_a_harmless_handover(tmp_path):
+    with made(tmp_path, "mariadb") as site:
+        trial = Trial(site, "mariadb", seed=1)
+        trial.run(["new", "rolled back", "identical", "cancelled before its swap"])
+        trial.check()
+    assert trial.kept == ["v0", "v1", "v1"]
