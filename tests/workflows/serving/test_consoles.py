@@ -35,6 +35,7 @@ COMMANDS = {
     "echo": ["cat"],
     "fail": ["false"],
     "endless": ["sleep", "1000"],
+    "gated": ["sh", "-c", 'until [ -e "$EVENT_GENOME.open" ]; do sleep 0.1; done'],
     "untidy": [sys.executable, "-c", "import subprocess; subprocess.Popen(['sleep', '1000'], start_new_session=True)"],
 }
 """Each of these processes is started by the event type of its name."""
@@ -49,9 +50,9 @@ class Example(NamedTuple):
     def jobs(self, genome: str) -> list[Any]:
         return list(self.events.get("/v1/jobs", params={"genome": genome}).json()["jobs"])
 
-    def run(self, type: str, genome: str, state: str) -> str:
+    def run(self, type: str, genome: str, state: str, **fields: str) -> str:
         """Submits an event, waits until its job is in a state, and returns the job's path in the API."""
-        self.events.post("/jobs", json={"type": type, "genome": genome}).raise_for_status()
+        self.events.post("/jobs", json={"type": type, "genome": genome, **fields}).raise_for_status()
         eventually(lambda: self.jobs(genome)[0]["state"] == state)
         return f"/v1/jobs/{type}/{self.jobs(genome)[0]['id']}"
 
@@ -59,6 +60,21 @@ class Example(NamedTuple):
         """Creates a database, and returns the fields of the form that hand it over."""
         database = samples.sqlite(self.folder / f"{species}_core_100_1.db")
         return {"Source database": database.uri, "Target": f"sqlite:///{self.folder}/staging/"}
+
+    def stage(self, name: str, genes: int) -> Any:
+        """Hands a new database over, and returns the handover once it has succeeded."""
+        source = samples.sqlite(self.folder / f"{name}.db", genes=genes, species__production_name=name.split("_")[0])
+        body = {
+            "srcUri": source.uri,
+            "tgtUri": f"sqlite:///{self.folder}/staging/",
+            "contact": "a@b.org",
+            "comment": "new",
+        }
+        found = self.handovers.post("/v1/handovers", json=body).raise_for_status().json()["handover"]
+        eventually(
+            lambda: self.handovers.get(f"/v1/handovers/{found['token']}").json()["handover"]["state"] == "SUCCEEDED"
+        )
+        return found
 
     def handovers_of(self, species: str) -> list[Any]:
         return list(self.handovers.get(f"/v1/handovers?database={species}_core_100_1").json()["handovers"])
@@ -433,6 +449,53 @@ def test_handover_is_found_by_its_database_and_links_to_the_job_of_its_event(han
     events.goto(handovers.get_by_role("link", name="homo_sapiens · dump_genes").get_attribute("href"))
     expect(events.locator("#answer .badge")).to_have_text("succeeded")
     expect(events.locator("#event")).to_contain_text(f"staging/{samples.CORE}.db")
+
+
+def test_job_and_the_correction_that_overlaps_it_link_to_each_other_until_it_is_retried(events, handovers, example):
+    first = example.stage("corrected_core_100_1", genes=1)
+    example.run("gated", "corrected", "RUNNING", database_uri=first["tgtUri"])
+    events.set_viewport_size(PHONE)
+    correction = example.stage("corrected_core_100_1", genes=2)
+    expect(events.locator("#rows").get_by_role("link", name=f"handover {correction['token']}")).to_be_visible()
+    events.get_by_role("link", name="corrected · gated").click()
+    note = events.locator("#answer .note")
+    expect(note).to_contain_text(f"Its database was replaced during this run, by handover {correction['token']}")
+    expect(note).to_be_in_viewport(ratio=1)
+    expect(events.locator("#answer .badge")).to_have_text("running")
+
+    handovers.goto(note.get_by_role("link").get_attribute("href"))
+    overlapped = handovers.get_by_role("region", name="Jobs that it has overlapped")
+    expect(overlapped.get_by_role("link", name="corrected · gated")).to_have_attribute("href", events.url)
+    (example.folder / "corrected.open").touch()
+    expect(overlapped.locator(".badge")).to_have_text("failed")
+    check(handovers)
+
+    press(events, "Retry…")
+    expect(events.get_by_role("dialog")).to_contain_text("The whole process runs again")
+    press(events, "Retry")
+    expect(events.locator("#answer .badge")).to_have_text("succeeded")
+    expect(note).to_have_count(0)
+    expect(overlapped).to_have_count(0)
+    handovers.goto(f"/ui/handover?token={first['token']}")
+    expect(handovers.locator("#answer .note")).to_have_text("A newer handover has since replaced the target.")
+    expect(handovers.locator("#answer")).to_contain_text("got the new content")
+
+
+def test_no_retry_is_offered_once_a_database_is_superseded(events, handovers, example):
+    old = example.stage("superseded_core_100_1", genes=1)
+    example.run("fail", "superseded", "FAILED", database_uri=old["tgtUri"])
+    with LockdClient(endpoints=[example.endpoint]) as client, client.lock(old["srcUri"]):
+        body = {name: old[name] for name in ("srcUri", "tgtUri", "contact", "comment")}
+        token = example.handovers.post("/v1/handovers", json=body).json()["handover"]["token"]
+        example.handovers.post(f"/v1/handovers/{token}/cancel", json={}).raise_for_status()
+    events.get_by_role("link", name="superseded · fail").click()
+    handovers.goto(f"/ui/handover?token={token}")
+    for page in (events, handovers):
+        expect(page.get_by_role("button", name="Retry…")).to_be_visible()
+    example.stage("superseded_core_100_2", genes=1)
+    for page in (events, handovers):
+        expect(page.locator("#todo")).to_contain_text("It cannot be retried: ")
+        expect(page.get_by_role("button", name="Retry…")).to_have_count(0)
 
 
 def test_queued_job_is_found_by_its_species_and_links_to_the_job_ahead(events, example):

@@ -179,6 +179,7 @@ def test_old_handover_names_its_successor_and_claims_nothing_about_its_target(si
     assert not site.request("GET", f"/v1/handovers/{tokens[1]}").json().get("successor")
     newest = site.reaches(site.client.submit_handover(site.spec(NEW)), State.SUCCEEDED).id
     assert f"handover {newest} has since handed over {NEW}" in run(site.service, "get", tokens[1]).stdout
+    assert run(site.service, "list").stdout.count("the target got the new content") == 3
     deleted = site.request("DELETE", f"/v1/handovers/{tokens[1]}").json()
     assert deleted["message"] == f"It had succeeded, and its copy to {site.target(OLD)} is not rolled back."
 

@@ -3,7 +3,7 @@
 import { ask, refusal } from "./api.js";
 import { byId, cell, choice, exactInput, h, joined, said, tableRow } from "./dom.js";
 import { dialog, field, tell } from "./frame.js";
-import { jobUrl, ownerLink } from "./job_links.js";
+import { correctionOf, jobUrl, ownerLink } from "./job_links.js";
 import { excerpt, jobList, jobName, stateBadge, submitJob, submitted, unlessMissing, waitsFor } from "./work.js";
 
 const ROWS = 50;
@@ -27,7 +27,7 @@ function line(job) {
   const link = h("a", { href: jobUrl(job) }, said(jobName(job)));
   return tableRow({ key: jobUrl(job) }, [link, h("small", {}, said(details))], [
     cell("State", stateBadge(job.state)),
-    cell("Last message", waitsFor(job, ownerLink(job)) ?? excerpt(job.message)),
+    cell("Last message", waitsFor(job, ownerLink(job)) ?? correctionOf(job) ?? excerpt(job.message)),
     cell("Submitted", submitted(job, job.completedMs)),
   ]);
 }

@@ -54,13 +54,14 @@ function show({ handover, reports, successor, cannotRetry: obstacle }) {
 
 function answer(handover, successor) {
   const { state, step, endedMs } = handover;
-  const when = endedMs !== "0" && [" ", ago(endedMs)]; // Its last message describes the target as it was then.
+  const when = endedMs !== "0" && [" ", ago(endedMs)];
+  const message = handover.message.replace(" has the new content", " got the new content"); // It may be gone by now.
   const where = !hasEnded(state) && step ? [" Step: ", said(step), "."] : "";
   return [
     h("p", {}, stateBadge(state), where, when),
     progress(handover),
     successor && succession(successor),
-    h("p", {}, waitsFor(handover, blockerLink) ?? reported(handover.message)),
+    h("p", {}, waitsFor(handover, blockerLink) ?? reported(message)),
   ];
 }
 
@@ -77,7 +78,7 @@ function showEventJobs(found) {
     jobsSection(
       "Jobs that it has overlapped",
       overlapped,
-      "It changed their database while they ran, so they cannot succeed. Their output may mix two versions.",
+      "They cannot succeed, because it changed their database while they ran, or may have. Do not use their output.",
     ),
     jobsSection(
       "Jobs that are running on its target",

@@ -3,7 +3,7 @@
 import { ask } from "./api.js";
 import { buttonRow, byId, facts, h, hint, put, said } from "./dom.js";
 import { may } from "./frame.js";
-import { jobLink, ownerLink } from "./job_links.js";
+import { correctionOf, jobLink, ownerLink } from "./job_links.js";
 import { printed, reported } from "./terminal.js";
 import {
   action,
@@ -12,7 +12,6 @@ import {
   hasEnded,
   jobName,
   jobPage,
-  linkIfKnown,
   progress,
   showJob,
   stateBadge,
@@ -33,7 +32,8 @@ function show({ job, reports }) {
   showJob(jobName(job), job, job.completedMs, reports);
   const { streams, exitStatus, rest } = splitOutput(job.output);
   const news = waitsFor(job, ownerLink(job)) ?? reported(job.message);
-  put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), correction(job), h("p", {}, news));
+  const note = job.correction && h("p", { class: "note", key: "correction" }, correctionOf(job));
+  put(byId("answer"), h("p", {}, stateBadge(job.state)), progress(job), note, h("p", {}, news));
   put(byId("todo"), cannotRetry(job.cannotRetry), may("LOCK") && buttonRow(buttons(job)));
   const ended = job.completedMs !== "0" && ago(job.completedMs);
   const omitted = job.omitted.length > 0 && job.omitted.join(", ");
@@ -56,21 +56,6 @@ function show({ job, reports }) {
     byId(`${part}-part`).hidden = !value;
     put(byId(part), value ? printed(JSON.stringify(value, null, 2)) : []);
   }
-}
-
-const CORRECTIONS = {
-  REPLACED: "Its database was replaced during this run",
-  ROLLED_BACK: "Its database was replaced and then restored during this run",
-  DROPPED: "Its database was dropped during this run",
-  UNKNOWN: "Its database may have changed during this run",
-};
-
-/** Says what a handover has done to the job's database, and links to that handover. */
-function correction(job) {
-  if (!job.correction) return null;
-  const { kind, handover, url } = job.correction;
-  const by = Boolean(handover) && [", by ", linkIfKnown(url, ["handover ", said(handover)])];
-  return h("p", { class: "note", key: "correction" }, h("strong", {}, CORRECTIONS[kind] ?? CORRECTIONS.UNKNOWN), by, ".");
 }
 
 /** Separates what a command has printed from any other output, such as a pipeline's, which is shown as JSON. */

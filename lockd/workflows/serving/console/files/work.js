@@ -2,7 +2,7 @@
 
 import { Problem, ask } from "./api.js";
 import { badge, tally, toneOf } from "./badges.js";
-import { byId, cell, gaugeOf, h, hint, joined, put, said, showItems, showTable, tableRow } from "./dom.js";
+import { byId, cell, gaugeOf, h, joined, put, said, showItems, showTable, tableRow } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { button, dialog, live, may, node, tell } from "./frame.js";
 import { pageUrl } from "./links.js";
@@ -57,7 +57,8 @@ export const excerpt = (message) =>
 export const linkIfKnown = (url, text) => (/^https?:\/\//.test(url) ? h("a", { href: url }, text) : text);
 
 /** Returns the reason why a job cannot be retried, which takes the place of the button. */
-export const cannotRetry = (reason) => Boolean(reason) && hint("It cannot be retried: ", reported(reason));
+export const cannotRetry = (reason) =>
+  Boolean(reason) && h("p", { class: "no-retry" }, h("strong", {}, "It cannot be retried: "), reported(reason));
 
 export function progress(job) {
   const { progressComplete: done, progressTotal: all } = job;
