@@ -77,3 +77,12 @@ def test_gate_refuses_a_marker_without_a_reason(tmp_path):
     done = run(tmp_path, TESTS.replace('("takes a year")', ""), "-p", "tests.support.gate")
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
     assert "test_long must say why it leaves the gate" in done.stderr
+
+
+def test_gate_prints_the_seconds_and_the_number_of_tests_for_each_folder(tmp_path):
+    for folder in ("tests/raft", "tests/raft/transport"):
+        (tmp_path / folder).mkdir(parents=True)
+        (tmp_path / folder / f"test_{len(folder)}.py").write_text("import time\ndef test_it(): time.sleep(0.1)")
+    done = run(tmp_path, "", "-p", "tests.support.folder_times")
+    (seconds,) = re.findall(r"^ *(\S+) s +2 tests  tests/raft$", done.stdout, re.MULTILINE)
+    assert float(seconds) >= 0.2

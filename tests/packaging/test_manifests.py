@@ -228,7 +228,7 @@ Lockd.new.install
 """This stand-in for Homebrew checks a formula's arguments, and prints the commands that its installation runs."""
 
 
-@pytest.mark.external
+@pytest.mark.needs("Ruby")
 @pytest.mark.skipif(not shutil.which("ruby"), reason="Ruby is not installed")
 def test_the_homebrew_formula_needs_no_pip_in_its_virtual_environment() -> None:
     formula = PACKAGING / "homebrew" / "lockd.rb"

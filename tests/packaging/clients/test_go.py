@@ -23,7 +23,7 @@ def test_go_client_does_not_import_the_package_that_crashes_static_programs() ->
     assert [file.name for file in (CLIENTS / "go").rglob("*.go") if '"os/user"' in file.read_text()] == []
 
 
-@pytest.mark.external
+@pytest.mark.needs("Go")
 @pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
 def test_user_name_comes_from_the_password_file_then_the_environment_then_the_user_id(tmp_path: Path) -> None:
     source = (CLIENTS / "go" / "owner.go").read_text()

@@ -10,7 +10,7 @@ from tests.packaging.clients.programs import CLIENTS, code_blocks
 from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = [
-    pytest.mark.external,
+    pytest.mark.needs("Ruby"),
     pytest.mark.skipif(not shutil.which("grpc_tools_ruby_protoc"), reason="Debian's Ruby with gRPC is not installed"),
 ]
 
