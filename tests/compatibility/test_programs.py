@@ -12,8 +12,11 @@ from tests.compatibility.released import NEWEST, ROOT, as_released
 from tests.compatibility.running import KINDS, PROGRAMS, environment, node, run
 from tests.support.cluster import running
 from tests.support.eventually import TIMEOUT_S
+from tests.support.tiers import mostly_long
 
 pytestmark = pytest.mark.slow
+
+MIXED_KINDS = ["client", pytest.param("commands", marks=pytest.mark.long("mixes releases through the same client"))]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -22,24 +25,23 @@ def test_program_runs_with_todays_client_and_node(kind: str, tmp_path: Path):
         run(kind, cluster, [])
 
 
-def test_released_clients_work_with_todays_node(tmp_path: Path, code_of: Callable[[str], Path]):
+@pytest.mark.parametrize("kind", MIXED_KINDS)
+def test_released_program_works_with_todays_node(kind: str, tmp_path: Path, code_of: Callable[[str], Path]):
     code = code_of(NEWEST)
     with node(tmp_path, []) as cluster:
-        client, *unused = run("client", cluster, as_released(code))
-        (commands,) = run("commands", cluster, as_released(code))
-    assert client.startswith(str(code))
-    assert commands.startswith(str(code))
+        imported, *unused = run(kind, cluster, as_released(code))
+    assert imported.startswith(str(code))
     untested = unannounced([f"`{name}`" for name in unused], (ROOT / "CHANGELOG.md").read_text())
     assert untested == [], "use these in programs/client.py"
 
 
-def test_todays_clients_work_with_a_released_node(tmp_path: Path, code_of: Callable[[str], Path]):
+@pytest.mark.parametrize("kind", MIXED_KINDS)
+def test_todays_program_works_with_a_released_node(kind: str, tmp_path: Path, code_of: Callable[[str], Path]):
     with node(tmp_path, as_released(code_of(NEWEST))) as cluster:
-        for kind in KINDS:
-            run(kind, cluster, [])
+        run(kind, cluster, [])
 
 
-@pytest.mark.parametrize("released_holds", [True, False])
+@pytest.mark.parametrize("released_holds", mostly_long([True, False]))
 def test_released_and_current_drop_in_adapters_interoperate(
     released_holds: bool, tmp_path: Path, code_of: Callable[[str], Path]
 ):

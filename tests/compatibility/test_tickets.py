@@ -1,7 +1,6 @@
 """Today's client takes over the tickets that a release issued, including that of a queued Celery task."""
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,6 +9,7 @@ from celery.worker.request import Request
 from lockd_client import LockLost
 from lockd_client.celery import get_client
 from tests.compatibility.data import Kept, cluster_for
+from tests.compatibility.markers import long_unless_oldest_or_newest
 from tests.compatibility.queued_task import ARGUMENTS, QUEUE, export_task
 from tests.compatibility.released import COMMITS
 from tests.support.cluster import Cluster
@@ -17,13 +17,16 @@ from tests.support.cluster import Cluster
 pytestmark = pytest.mark.slow
 
 KIND = "one-node"
+RECORDED = [commit for commit in COMMITS if "queued_task" in Kept(commit, KIND).found()]
 
 
-@pytest.fixture(params=[commit for commit in COMMITS if "queued_task" in Kept(commit, KIND).found()])
-def upgraded(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[tuple[Cluster, dict[str, Any]]]:
+@pytest.fixture(scope="module", params=long_unless_oldest_or_newest(RECORDED))
+def upgraded(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[tuple[Cluster, dict[str, Any]]]:
     """Runs today's node on a release's data, and provides it together with the recording."""
     kept = Kept(request.param, KIND)
-    with cluster_for(KIND, tmp_path) as cluster:
+    with cluster_for(KIND, tmp_path_factory.mktemp("node")) as cluster:
         kept.unpack(cluster)
         cluster.start()
         cluster.wait_until_healthy()

@@ -54,6 +54,7 @@ class Upgrade:
         self.load.check()
 
 
+@pytest.mark.long("repeats the upgrade of test_rolling_upgrade.py under load")
 @pytest.mark.external
 def test_rolling_upgrade_and_downgrade_under_load_keep_all_locks(
     tmp_path: Path, code_of: Callable[[str], Path]

@@ -11,9 +11,9 @@ from lockd.workflows import event
 from lockd.workflows.databases import Address
 from lockd.workflows.jobs import State, WorkerPool
 from lockd.workflows.settings import CommonSettings
-from tests.compatibility.markers import long_unless_newest
 from tests.compatibility.released import NEWEST, as_released, unpack
 from tests.support.eventually import eventually
+from tests.support.tiers import mostly_long
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
 from tests.workflows.handover.ensembl import Ensembl, serving
@@ -57,7 +57,7 @@ for place, step in enumerate(workflow.steps):
 """
 
 
-@pytest.mark.parametrize("commit", long_unless_newest(["e25587a5", "1d2da5d6", "19d43064", "0d7c9d06", NEWEST]))
+@pytest.mark.parametrize("commit", mostly_long([NEWEST, "e25587a5", "1d2da5d6", "19d43064", "0d7c9d06"]))
 def test_jobs_that_a_release_left_in_each_step_finish_and_repeat_nothing(
     commit, code_of, lockd_client, tmp_path, monkeypatch
 ):

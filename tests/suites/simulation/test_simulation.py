@@ -44,7 +44,7 @@ def test_invariants_hold_in_three_node_simulations() -> None:
     assert min(totals[what] for what in python) > 0
 
 
-@pytest.mark.slow
+@pytest.mark.long("tests the simulator")
 def test_seed_with_python_clients_repeats_exactly_in_another_process(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PYTHONHASHSEED", "random")
     first, second = many([2, 2], nodes=3, jobs=2, simulate=clients.simulate)
@@ -57,6 +57,7 @@ def test_seed_with_python_clients_repeats_exactly_in_another_process(monkeypatch
 def test_killed_python_clients_start_no_threads_after_their_simulation() -> None:
     before = set(threading.enumerate())
     result = clients.simulate(1)
+    assert not result.failure
     assert result.counts["client_dies"] > 0
     assert set(threading.enumerate()) <= before
 
