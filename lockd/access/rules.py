@@ -20,6 +20,7 @@ from lockd.access.validation import (
     check_token,
     check_ttl,
     invalid,
+    out_of_range,
 )
 from lockd.config import NAME, NAME_RULE, Limits
 from lockd.machine import commands as c
@@ -62,8 +63,8 @@ def check_acquire(command: c.Acquire, limits: Limits) -> None:
     else:
         check_name(command.wants[0].name, limits)
     if command.wait_ms > limits.wait_max_ms:
-        problem = f"is {command.wait_ms}; the limit is {limits.wait_max_ms} (a negative value waits forever)"
-        raise invalid("wait_ms", problem, "wait_max_ms")
+        rule = f"the limit is {limits.wait_max_ms} (a negative value waits forever)"
+        raise out_of_range("wait_ms", command.wait_ms, rule, "wait_max_ms", most=limits.wait_max_ms)
     if command.reentrant and not (command.session and command.agent and len(command.wants) == 1):
         raise invalid("reentrant", "requires a session_id, an agent and exactly one name")
     if command.once:
@@ -115,7 +116,8 @@ def _check_holder(command: c.Acquire | c.TakeOver, limits: Limits) -> None:
     if command.ttl_ms:
         check_ttl(command.ttl_ms, limits, may_be_zero=type(command) is c.Acquire)
     if command.lock_delay_ms > LOCK_DELAY_MAX_MS:
-        raise invalid("lock_delay_ms", f"is {command.lock_delay_ms}; the limit is {LOCK_DELAY_MAX_MS}")
+        rule = f"the limit is {LOCK_DELAY_MAX_MS}"
+        raise out_of_range("lock_delay_ms", command.lock_delay_ms, rule, most=LOCK_DELAY_MAX_MS)
     if command.agent:
         check_text("agent", command.agent, AGENT_BYTES_MAX)
     if command.owner:

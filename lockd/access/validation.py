@@ -46,7 +46,8 @@ def check_ttl(ttl_ms: int, limits: Limits, *, may_be_zero: bool) -> None:
     if not limits.ttl_min_ms <= ttl_ms <= limits.ttl_max_ms:
         zero = "0 (no expiry) or " if may_be_zero else ""
         limit = "ttl_min_ms" if ttl_ms < limits.ttl_min_ms else "ttl_max_ms"
-        raise invalid("ttl_ms", f"is {ttl_ms}; it must be {zero}{limits.ttl_min_ms} to {limits.ttl_max_ms}", limit)
+        rule = f"it must be {zero}{limits.ttl_min_ms} to {limits.ttl_max_ms}"
+        raise out_of_range("ttl_ms", ttl_ms, rule, limit, least=limits.ttl_min_ms, most=limits.ttl_max_ms)
 
 
 def check_token(token: int) -> None:
@@ -129,3 +130,9 @@ def _check_answered(answered: c.Answered) -> None:
 def invalid(field: str, problem: str, limit: str = "") -> Refused:
     """Builds an INVALID_ARGUMENT error from a field's name and the rest of the sentence."""
     return Refused(Reason.INVALID_ARGUMENT, f"{field} {problem}", limit=limit)
+
+
+def out_of_range(field: str, given: int, rule: str, limit: str = "", *, least: int = 0, most: int) -> Refused:
+    """Builds the INVALID_ARGUMENT error for a duration, with the range from which a client can choose another."""
+    message = f"{field} is {given}; {rule}"
+    return Refused(Reason.INVALID_ARGUMENT, message, limit=limit, field=field, given=given, least=least, most=most)

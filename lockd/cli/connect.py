@@ -13,7 +13,7 @@ import click
 from lockd.cli import exits
 from lockd.cli.diagnosis.cluster_ids import client_warnings_shown, warn_if_cluster_changed
 from lockd.cli.imports import import_quickly
-from lockd.cli.output.hints import arguments_of, explain_range, see
+from lockd.cli.output.hints import arguments_of, explain_range, is_given, see
 from lockd.escape import escaped
 from lockd.wording import no_quorum
 
@@ -124,24 +124,32 @@ def _fail(error: LockdError) -> NoReturn:
         what = f"no node answered, and {what}"
     message = f"{what}{tried}: {escaped(error.last_error)}"
     if error.reason == "QUOTA_REACHED":  # The node's message needs no additions.
-        message = f"refused, and nothing was changed: {escaped(error.last_error.partition(': QUOTA_REACHED: ')[2])}"
+        message = f"refused, and nothing was changed: {escaped(explanation(error))}"
     if isinstance(error, (client.OutcomeUnknown, client.Unavailable)):
         why = no_quorum(error.reachable, error.members)
         changed = f"Nothing was changed: {see('status')}" if code == exits.UNAVAILABLE else message
         message = f"{why}\n{changed}" if why else message
     if isinstance(error, client.InvalidArgument):
-        message = _invalid_argument_message(error.last_error)
+        message = _invalid_argument_message(error)
     exits.fail(message, code)
 
 
-def _invalid_argument_message(rejection: str) -> str:
+def explanation(error: LockdError) -> str:
+    """Returns what a node has said about an error, without its address and the reason, or else the client's words."""
+    from lockd_client._rpc.retry import last_failure
+
+    return failure.details if (failure := last_failure(error)) else error.last_error
+
+
+def _invalid_argument_message(rejection: LockdError) -> str:
     """Rewords the rejection of an argument in terms of the command line, rather than the fields of the protocol."""
     context = click.get_current_context()
-    problem = rejection.partition(": INVALID_ARGUMENT: ")[2] or rejection
+    problem = explanation(rejection)
     problem = re.sub(r"^wants\[(\d+)\]\.name", lambda match: f"lock {int(match[1]) + 1}'s name", problem)
     problem = re.sub(r"^wants has", "the command has", problem)
     problem = re.sub(r"^(?=(owner|reason|heir) )", "--", problem)
-    if context.command.name == "run" and problem.startswith("key is given without cert"):
+    is_about_tls_key = not rejection.endpoints and problem.partition(" ")[0] == "key"  # A node's `key` is the run's.
+    if context.command.name == "run" and is_given("key") and is_about_tls_key:
         problem += ". --key is for TLS; to run a command once for each key, use --once KEY"
     explained = explain_range(arguments_of(context), rejection, command_name=context.command_path.partition(" ")[2])
     return explained or f"refused, and nothing was changed: {escaped(problem)}"

@@ -21,6 +21,7 @@ from lockd.redis_port.errors import (
     PURPOSE,
     UNKNOWN_COMMAND,
     NewerCommand,
+    NotAuthenticated,
     RedisError,
     from_refusal,
     shown,
@@ -114,7 +115,7 @@ class Commands:
 
     def _command(self, session: Session, name: bytes, count: int) -> Command:
         if session.caller is None and name not in _BEFORE_LOGIN:
-            raise Refused(Reason.UNAUTHENTICATED, session_commands.NOT_AUTHENTICATED)
+            raise NotAuthenticated
         if session.in_transaction and name not in _IN_TRANSACTION:
             raise unsupported("a transaction")
         if (command := self._table.get(name)) is None:
@@ -163,7 +164,7 @@ class Commands:
                 session.is_ending = True
                 if name in _LOGINS:  # Some clients do not ask the next Sentinel after an error.
                     return NO_REPLY
-            if name in _LOGINS and reply.code == "NOAUTH" and reply.message != session_commands.NOT_AUTHENTICATED:
+            if name in _LOGINS and reply.code == "NOAUTH" and not isinstance(error, NotAuthenticated):
                 reply = RedisError(reply.message, "WRONGPASS", Cause.DENIED)
         if name in _PROBES and reply.code != "WRONGPASS":
             return RedisError(reply.message, "ERR") if reply.code == "REFUSED" else reply

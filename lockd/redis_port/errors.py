@@ -52,6 +52,13 @@ class RedisError(Exception):
         self.message, self.code, self.cause = message, code, cause
 
 
+class NotAuthenticated(Refused):
+    """The client has sent no password, as opposed to a wrong one."""
+
+    def __init__(self) -> None:
+        super().__init__(Reason.UNAUTHENTICATED, "Authentication required. Use a lockd access token as the password")
+
+
 class NewerCommand(RedisError):
     """The command compares a lock's value as only Redis 8.4 can. Most of its senders go on to use a script instead."""
 

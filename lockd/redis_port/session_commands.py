@@ -7,12 +7,12 @@ from functools import partial
 from lockd import __version__
 from lockd.access.redis_refusals import Cause
 from lockd.config import Limits, address
-from lockd.redis_port.errors import RedisError, shown, unsupported
+from lockd.redis_port.errors import NotAuthenticated, RedisError, shown, unsupported
 from lockd.redis_port.mapping import with_room_for_drift
 from lockd.redis_port.resp import OK, Reply, Status, integer
 from lockd.redis_port.session import Deferred, Session
 from lockd.serving.caller import Caller
-from lockd.serving.errors import Reason, Refused
+from lockd.serving.errors import Refused
 from lockd.serving.identity import SCHEME, Authenticator
 
 REDIS_VERSION = "7.0.0"
@@ -20,7 +20,6 @@ REDIS_VERSION = "7.0.0"
 
 DATABASES = 1024
 
-NOT_AUTHENTICATED = "Authentication required. Use a lockd access token as the password"
 
 _CLIENT_NAME = re.compile(rb"[!-~]*")
 
@@ -76,7 +75,7 @@ class Handshake:
             if secret is not None:
                 await self._authenticate(session, secret)
             if session.caller is None:
-                raise Refused(Reason.UNAUTHENTICATED, NOT_AUTHENTICATED)
+                raise NotAuthenticated
             session.protocol, session.name = protocol, name
             about: dict[str, Reply] = {"server": "redis", "version": REDIS_VERSION, "proto": protocol, "id": session.id}
             return about | {"mode": "standalone", "role": "master", "modules": []}

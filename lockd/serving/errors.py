@@ -1,6 +1,7 @@
 """Defines the errors that a call can end with. All front ends share this list of reasons."""
 
 from enum import Enum
+from typing import Any, TypedDict, Unpack
 
 
 class Reason(Enum):
@@ -82,15 +83,30 @@ LIMIT_PAUSE_S = 0.05
 """The length of the pause before a THROTTLED error is sent, in seconds."""
 
 
+class Facts(TypedDict, total=False):
+    """Lists what a program can learn about an error besides its reason and its limit. See ErrorDetail."""
+
+    field: str
+    given: int
+    least: int
+    most: int
+    required_role: str
+
+
 class Refused(Exception):
     """The call ends with an error instead of an outcome."""
 
-    def __init__(self, reason: Reason, message: str = "", *, limit: str = "") -> None:
+    def __init__(self, reason: Reason, message: str = "", *, limit: str = "", **facts: Unpack[Facts]) -> None:
         """Creates the error. `message` defaults to the reason's text, and `limit` names the limit that was reached, if
         any.
         """
         super().__init__(message or reason.value)
-        self.reason, self.limit = reason, limit
+        self.reason, self.limit, self._facts = reason, limit, facts
+
+    @property
+    def detail(self) -> dict[str, Any]:
+        """The fields of the error's ErrorDetail, which gRPC clients read instead of the message. It may be empty."""
+        return {"limit": self.limit, **self._facts} if self.limit else {**self._facts}
 
 
 def invalid(detail: str) -> Refused:

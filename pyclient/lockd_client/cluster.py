@@ -105,11 +105,14 @@ class Problem:
             add more.
         node_id: The node that has the problem.
         message: What is wrong and what to do about it.
+        verdict: For ``diverged``: ``outvoted`` if the reporting node's own state is wrong, ``rejected`` if its peer's
+            is, or ``undecided`` if an operator has to choose.
     """
 
     kind: str
     node_id: int
     message: str
+    verdict: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -40,3 +40,12 @@ def test_full_disk_is_reported_with_the_failed_write(tmp_path, system):
 def test_doctor_reports_a_slow_disk_with_its_fsync_latency(tmp_path, system, monkeypatch):
     monkeypatch.setattr(doctor, "time", Mock(monotonic=lambda: system.fsync.call_count * 0.5))
     assert problems(tmp_path) == [f"a synced write to {tmp_path} takes 500 ms"]
+
+
+@pytest.mark.parametrize(("code", "is_reported"), [(errno.EACCES, False), (errno.EIO, True)])
+def test_unreadable_secret_is_reported_unless_only_this_user_may_not_read_it(tmp_path, monkeypatch, code, is_reported):
+    file = tmp_path / "cluster.yml"
+    file.write_text(f"data_dir: {tmp_path}\npeer_secret_file: secret\nnodes: [{{id: 1, host: 127.0.0.1}}]")
+    monkeypatch.setattr("lockd.config.secret.read_private", Mock(side_effect=OSError(code, "in any language")))
+    found = [finding.what for finding in doctor._check_file(file, ())]
+    assert ["in any language" in each for each in found] == [True] * is_reported

@@ -6,9 +6,9 @@ import click
 import pytest
 
 from lockd.cli import main
-from lockd.cli.output.hints import explain_range
 from lockd.cli.params import DURATION
 from lockd.durations import parse_units
+from lockd_client._rpc import release_0_20
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import run
 from tests.client.fake_node import FakeNode
@@ -81,15 +81,18 @@ def test_lockd_run_reports_an_invalid_wait_duration_even_if_its_command_uses_the
     assert result.stderr.startswith("lockd: --wait: 'abc' is not a duration")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    ("rejection", "limits"),
+    ("option", "value", "explanation"),
     [
-        ("ttl_ms is 1000; it takes 0 (no lease) or 2000 to 86400000", "2 to 86400"),
-        ("ttl_ms is 1000; it takes 2000 to 86400000", "2 to 86400"),
-        ("ttl_ms is 1000; it must be between 2000 and 86400000", "2 to 86400"),
-        ("wait_ms is 90000; it takes up to 60000, or less than 0 for no bound", "at most 60"),
-        ("lock_delay_ms is 90000; the bound is 60000", "at most 60"),
+        ("--ttl", "1", "too short: the cluster allows 2 to 86400 seconds"),
+        ("--ttl", "2d", "too long: the cluster allows 2 to 86400 seconds"),
+        ("--wait", "2d", "too long: the cluster allows at most 86400 seconds"),
+        ("--lock-delay", "2d", "too long: the cluster allows at most 60 seconds"),
     ],
 )
-def test_range_errors_from_older_and_newer_nodes_are_explained_in_seconds(rejection: str, limits: str) -> None:
-    assert f"allows {limits} seconds" in (explain_range(["a"], rejection) or "")
+def test_duration_out_of_range_is_explained_without_reading_the_nodes_message(
+    lockd_server, monkeypatch, option, value, explanation
+):
+    monkeypatch.setattr(release_0_20, "detail_of", lambda *_: lockd_pb2.ErrorDetail())
+    assert f"{option} {value} is {explanation}" in run(lockd_server.endpoint, "lock", "a", option, value).stderr

@@ -1,5 +1,6 @@
 """Tests `lockd handover` against a real service that has no workers."""
 
+import asyncio
 import json
 import re
 import time
@@ -15,14 +16,19 @@ from lockd.cli import exits, main
 from lockd.cli.output import progress, terminal
 from lockd.cli.workflows.client import as_dict
 from lockd.cli.workflows.handover import _activity, _follow
+from lockd.config import Auth
 from lockd.workflows import handover
 from lockd.workflows.jobs import Level
+from lockd.workflows.serving.callers import TokenAuth
+from lockd.workflows.settings import LockdSettings
 from lockd_client.proto import handover_pb2 as pb
 from tests.cli.command import NOWHERE, Process
 from tests.cli.handovers import WHO, environment, run
 from tests.client.fake_node import FakeNode
+from tests.support.node import running
 from tests.workflows.handover import samples
-from tests.workflows.serving.service import Service, started
+from tests.workflows.serving import credentials
+from tests.workflows.serving.service import Service, serving, started
 
 MOUSE = "mus_musculus_core_100_39"
 ROWS = "Copying rows: 45.3%, about 1h59m left for the rows"
@@ -110,6 +116,21 @@ def test_spreadsheet_given_as_a_bulk_file_is_named_as_such(service: Service, tmp
     assert result.exit_code == exits.DATA
     assert "friday.xlsx is a spreadsheet" in result.stderr
     assert "save the sheet as CSV" in result.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("caller", "goes_on"), [("ann", True), ("eve", False)])
+async def test_bulk_submit_goes_on_after_a_denied_database_but_not_after_a_denied_role(tmp_path, caller, goes_on):
+    lines = "\n".join(samples.sqlite(tmp_path / f"{name}.db").uri for name in (samples.CORE, MOUSE))
+    tokens = credentials.token("ann", "lock", "elsewhere/"), credentials.token("eve", "read")
+    async with running(auth=Auth(tokens=tokens)) as node:
+        callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
+        async with serving(tmp_path, callers=callers) as service:
+            env = {"LOCKD_TOKEN": credentials.secret(caller)}
+            result = await asyncio.to_thread(run, service, "bulk", "-", *WHO, input=lines, env=env)
+    assert result.exit_code == exits.NOPERM
+    assert ("2 of 2 handovers were refused" in result.stderr) == goes_on
+    assert ("this requires lock" in result.stderr) != goes_on
 
 
 @pytest.mark.slow

@@ -91,7 +91,7 @@ def test_connect_timeout_stays_short_for_a_server_that_hangs_up(channels, server
 def test_connect_timeout_stays_short_for_a_host_that_was_unreachable(channels, server, clock):
     server.endpoint = f"{NAME}:{server.port}"
     with fake_dns({}) as dns:
-        assert status_of(start(channels, server.endpoint)).cause is Cause.UNREACHABLE
+        assert status_of(start(channels, server.endpoint)).cause is Cause.UNRESOLVED
         dns.records[NAME] = "127.0.0.1"
         clock.advance(FRESH_S)
         assert seconds_until_given_up(channels, server, clock) == 2

@@ -1,6 +1,7 @@
 """Tests that nodes and services still send the phrases that released programs look for in their messages.
 
 The phrases are literals, as they are in those programs. Do not import them from lockd, and never change them here.
+Today's programs read structured fields instead, and derive those from the same phrases if a node of 0.20 sends none.
 """
 
 import re
@@ -13,6 +14,7 @@ from msgspec import structs
 from lockd.config import Auth
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.settings import LockdSettings
+from lockd_client._rpc import release_0_20
 from lockd_client.proto import lockd_pb2 as pb
 from tests.raft.cluster import Cluster
 from tests.support.eventually import async_eventually
@@ -33,7 +35,7 @@ UNDECIDED = "the nodes cannot decide which state is right"
 """`lockd doctor` warns against emptying any node if one says this."""
 
 
-def message_about_diverged_follower(size: int) -> str:
+def message_about_diverged_follower(size: int, verdict: str) -> str:
     """Damages the state of a follower, and returns what the leader reports once all nodes have compared theirs."""
     cluster = Cluster(size, boot=False)
     cluster.settings = replace(cluster.settings, checkpoint_gap_s=0.5)
@@ -47,17 +49,19 @@ def message_about_diverged_follower(size: int) -> str:
     cluster.until(lambda: monitor.problems)
     cluster.run(2.0)
     (problem,) = monitor.problems
+    assert problem.verdict == verdict
+    assert release_0_20.verdict_of(pb.Problem(kind=problem.kind, message=problem.message)) == verdict
     return problem.message
 
 
 def test_report_of_an_outvoted_peer_says_to_repair_it():
-    message = message_about_diverged_follower(size=3)
+    message = message_about_diverged_follower(size=3, verdict="rejected")
     assert REPAIR in message
     assert UNDECIDED not in message
 
 
 def test_report_of_a_tie_says_that_the_nodes_cannot_decide():
-    message = message_about_diverged_follower(size=2)
+    message = message_about_diverged_follower(size=2, verdict="undecided")
     assert UNDECIDED in message
     assert REPAIR not in message
 
@@ -69,6 +73,15 @@ async def refusal_of(request) -> Refusal:
     with pytest.raises(Refusal) as raised:
         await request
     return raised.value
+
+
+def detail_of(refusal: Refusal) -> pb.ErrorDetail:
+    """Returns the detail that the node has sent, after checking that the message of a node of 0.20 gives the same."""
+    sent = pb.ErrorDetail.FromString(refusal.trailers["lockd-detail-bin"])
+    derived = release_0_20.detail_of(refusal.reason, refusal.message)
+    derived.limit = sent.limit if sent.field else derived.limit  # Nothing reads the limit of a range.
+    assert derived == sent
+    return sent
 
 
 async def exceed_streams() -> Refusal:
@@ -113,6 +126,7 @@ async def test_refusal_at_a_limit_of_one_node_begins_with_its_name(exceed, prefi
     refusal = await exceed()
     assert refusal.reason == "LIMIT_REACHED"
     assert refusal.message.startswith(prefix)
+    assert f"{detail_of(refusal).limit}:" == prefix
 
 
 async def test_refusal_of_a_long_wait_names_its_field():
@@ -121,6 +135,7 @@ async def test_refusal_of_a_long_wait_names_its_field():
         refusal = await refusal_of(node.lock("a", wait_ms=60_001))
     assert refusal.code.name == "INVALID_ARGUMENT"
     assert "wait_ms" in refusal.message
+    assert detail_of(refusal) == pb.ErrorDetail(limit="wait_max_ms", field="wait_ms", given=60_001, most=60_000)
 
 
 @pytest.mark.parametrize("ttl_ms", [4999, 60_001])
@@ -131,6 +146,8 @@ async def test_refusal_of_a_ttl_gives_the_allowed_range(ttl_ms):
     assert refusal.code.name == "INVALID_ARGUMENT"
     assert re.findall(r"ttl_ms is \d+\D.*?(\d+) (?:to|and) (\d+)", refusal.message) == [("5000", "60000")]
     assert "wait_ms" not in refusal.message
+    detail = detail_of(refusal)
+    assert (detail.field, detail.given, detail.least, detail.most) == ("ttl_ms", ttl_ms, 5000, 60_000)
 
 
 # ---- the clients of the handover service

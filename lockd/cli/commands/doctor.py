@@ -113,13 +113,18 @@ def _check_file(file: Path, answers: tuple[StatusResult, ...]) -> Iterator[Findi
         try:
             config, warnings = inspect_config(Flags(cluster=file, id=node.id), hosts=hosts)
         except ConfigError as error:
-            if "Permission denied" not in str(error):  # Only the node's user may read its keys and secrets.
+            if not _is_denied(error):  # Only the node's user may read its keys and secrets.
                 yield Finding("cluster.yml", escaped(str(error)), "The node cannot start until you fix this.")
             continue
         for warning in warnings:
             yield Finding("cluster.yml", f"node {node.id}: {escaped(warning)}", "The node also logs this at startup.")
         if node.id not in up:
             yield from _check_disk(config)
+
+
+def _is_denied(error: BaseException) -> bool:
+    """Returns whether an error comes from a file that this user may not use."""
+    return isinstance(error, PermissionError) or (error.__context__ is not None and _is_denied(error.__context__))
 
 
 def _check_host_name(host: str, hosts: HostLookups) -> Iterator[Finding]:

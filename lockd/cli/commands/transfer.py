@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from lockd.cli import exits
-from lockd.cli.connect import Cluster, connected
+from lockd.cli.connect import Cluster, connected, explanation
 from lockd.cli.options import (
     cluster_options,
     output_option,
@@ -79,4 +79,4 @@ def _transfer(client: LockdClient, to: int, until: float) -> tuple[int, int]:
         except CallFailed as error:
             if error.reason != "BUSY":
                 raise
-            exits.fail(escaped(error.last_error.partition("BUSY: ")[2]), exits.ANSWER_IS_NO)
+            exits.fail(escaped(explanation(error)), exits.ANSWER_IS_NO)

@@ -37,6 +37,7 @@ def query_cluster(client: LockdClient) -> tuple[StatusResult, ...]:
 
 def _query_node(client: LockdClient, endpoint: str) -> StatusResult:
     from lockd_client import InvalidArgument, LockdError, PermissionDenied, Unauthenticated
+    from lockd_client._rpc.retry import cause_of
 
     began = time.time()
     try:
@@ -48,4 +49,5 @@ def _query_node(client: LockdClient, endpoint: str) -> StatusResult:
     except (PermissionDenied, Unauthenticated) as error:
         return StatusResult(endpoint, None, error.last_error, error)
     except LockdError as error:
-        return StatusResult(endpoint, None, error.last_error)
+        cause = cause_of(error)
+        return StatusResult(endpoint, None, error.last_error, cause=cause.name if cause else "")

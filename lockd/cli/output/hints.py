@@ -4,6 +4,7 @@ import re
 import shutil
 import sys
 from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
@@ -12,6 +13,9 @@ from lockd.cli.output.terminal import is_terminal, print_stderr
 from lockd.cli.output.text import shell_word
 from lockd.escape import escaped
 from lockd.wording import shell_command
+
+if TYPE_CHECKING:
+    from lockd_client import LockdError
 
 ARGUMENTS = "lockd.cli.output.hints.arguments"
 """The key in click's `Context.meta` under which the root command stores all arguments after `lockd`."""
@@ -23,13 +27,6 @@ SHORTENED = "Long values are shortened to fit. Append `| cat` to see them in ful
 
 WHY = "WHY"
 """The placeholder for --reason in a suggested `lockd break`. On a terminal, `break` then prompts for the reason."""
-
-
-_OUT_OF_RANGE = re.compile(
-    r"(?P<field>ttl|wait|lock_delay)_ms is (?P<given>\d+)[;,:] (?:\D*\b0\b)?\D*"
-    r"(?:(?P<least>\d+) (?:to|and) )?(?P<most>\d+)"
-)
-"""Matches a node's rejection of a duration. It relies on few words, because releases word the message differently."""
 
 _REPEATED = {
     "address": "--service",
@@ -167,17 +164,19 @@ def insert_dashes(command: click.Command, ctx: click.Context, arguments: Sequenc
 
 
 def explain_range(
-    arguments: Sequence[str], refusal: str, *, ttl_option: str = "--ttl", command_name: str = "run"
+    arguments: Sequence[str], refusal: LockdError, *, ttl_option: str = "--ttl", command_name: str = "run"
 ) -> str | None:
     """Rewords a node's rejection of a duration in terms of its option, and suggests the nearest valid value.
 
     It returns None if the rejection is about something else.
     """
-    found = _OUT_OF_RANGE.search(refusal)
-    if found is None or (found["field"] == "ttl" and not found["least"]):
+    from lockd_client._rpc.retry import detail_of
+
+    found = detail_of(refusal)
+    option = {"ttl_ms": ttl_option, "wait_ms": "--wait", "lock_delay_ms": "--lock-delay"}.get(found.field)
+    if option is None:
         return None
-    option = ttl_option if found["field"] == "ttl" else "--" + found["field"].replace("_", "-")
-    given, least, most = (int(found[part] or 0) / 1000 for part in ("given", "least", "most"))
+    given, least, most = found.given / 1000, found.least / 1000, found.most / 1000
     limits = f"{_number(least)} to {_number(most)}" if least else f"at most {_number(most)}"
     what, nearest = ("short", least) if given < least else ("long", most)
     typed_value = _locate(arguments, option)[2] or _number(given)

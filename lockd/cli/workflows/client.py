@@ -43,6 +43,10 @@ _REFUSALS = {
 """The exit code for each gRPC status that needs no explanation beyond the service's own message."""
 
 
+class NameDenied(exits.Failure):
+    """The service has denied a call although the caller's role may suffice, so it may accept one for other names."""
+
+
 @dataclass(slots=True)
 class Connection:
     """An open channel to a workflow service. A call that fails makes the command exit with a matching code."""
@@ -132,6 +136,8 @@ class Connection:
 
     def _exit(self, failure: Failure) -> NoReturn:
         """Exits with the message and the exit code that belong to a failed call."""
+        from lockd_client._grpc.calls import Cause
+
         name, details = self.access.service.name, escaped(failure.details)
         match failure.code:
             case "NOT_FOUND":
@@ -139,7 +145,8 @@ class Connection:
             case code if code in _REFUSALS:
                 exits.fail(f"refused, and nothing was changed: {details}", _REFUSALS[code])
             case "PERMISSION_DENIED":
-                exits.fail(f"refused, and nothing was changed: {details}; {PERMISSION_HINT}", exits.NOPERM)
+                kind = exits.Failure if failure.detail.required_role else NameDenied
+                raise kind(f"refused, and nothing was changed: {details}; {PERMISSION_HINT}", exits.NOPERM)
             case "UNIMPLEMENTED":
                 exits.fail(f"the {name} service at {self.endpoint} is too old for this; upgrade it", exits.UNAVAILABLE)
             case "DEADLINE_EXCEEDED":
@@ -149,7 +156,9 @@ class Connection:
             case "UNAVAILABLE":
                 why = escaped(failure.summary).removeprefix(f"{failure.code}: ")
                 why = why.replace("(2080 by default)", f"({self.access.service.port} by default)")  # for an HTTP port
-                start = f"\nTo start one on this machine:\n  lockd {name} serve" if "refused" in why else ""
+                start = (
+                    f"\nTo start one on this machine:\n  lockd {name} serve" if failure.cause is Cause.REFUSED else ""
+                )
                 exits.fail(f"no {name} service answers at {self.endpoint}: {why}{start}", exits.UNAVAILABLE)
         exits.fail(f"the call failed in the service: {details}", exits.SOFTWARE)
 

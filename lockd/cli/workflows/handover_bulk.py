@@ -15,7 +15,7 @@ from lockd.cli.options import output_option
 from lockd.cli.output.terminal import print_json, print_stderr
 from lockd.cli.params import TEXT
 from lockd.cli.workflows.bulk_file import BadLine, entries
-from lockd.cli.workflows.client import as_dict, connected, resolve_paths
+from lockd.cli.workflows.client import NameDenied, as_dict, connected, resolve_paths
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
 from lockd.cli.workflows.stubs import HandoverStub
 from lockd.escape import escaped
@@ -88,7 +88,7 @@ def bulk_command(file: Path, contact: str, comment: str, drop_unreadable: bool, 
             try:
                 found, is_new = _submit(service, line, drop_unreadable)
             except exits.Failure as error:
-                if error.code == exits.NOPERM and "prefixes" in error.message:  # The refusal affects only this line.
+                if isinstance(error, NameDenied):  # The refusal affects only this line.
                     code = exits.NOPERM
                 elif error.code != exits.DATA:
                     raise

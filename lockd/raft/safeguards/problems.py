@@ -5,10 +5,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 UNDECIDED = "the nodes cannot decide which state is right"
-"""The words that mark the message of a divergence that an operator has to resolve."""
-
-REPAIR = "Repair node"
-"""The words that mark the message of a node that knows that a peer's state is the wrong one."""
+"""Describes a divergence that an operator has to resolve. Release 0.20 looks for these words."""
 
 
 class ProblemKind(StrEnum):
@@ -21,12 +18,21 @@ class ProblemKind(StrEnum):
     OLD_NODE = "old_node"
 
 
+class Verdict(StrEnum):
+    """Says which state is the wrong one after a divergence, as far as the node that reports it knows."""
+
+    OUTVOTED = "outvoted"  # its own
+    REJECTED = "rejected"  # its peer's
+    UNDECIDED = "undecided"
+
+
 class Problem(NamedTuple):
     """Describes one problem with one node. The message says what is wrong and what to do."""
 
     kind: ProblemKind
     node: int
     message: str
+    verdict: Verdict | None = None
 
 
 def name_nodes(nodes: Iterable[int]) -> str:

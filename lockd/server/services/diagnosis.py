@@ -108,8 +108,8 @@ class DiagnosisService:
                 for entry in (peer, *(each for each in own.members if each.node_id == peer.node_id)):
                     entry.connected = False
                 if peer.node_id not in explained:
-                    error = f"node {own.node_id} {NO_CONTACT} node {peer.node_id} at {peer.address}"
-                    yield None, StatusResult(peer.address, None, error)
+                    error = f"node {own.node_id} has no contact with node {peer.node_id} at {peer.address}"
+                    yield None, StatusResult(peer.address, None, error, cause=NO_CONTACT)
             elif report is not None:
                 status = pb.StatusResponse()
                 status.CopyFrom(report.status)

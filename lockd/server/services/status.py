@@ -192,7 +192,10 @@ class ClusterService:
 
 
 def _problems(status: ReplicaStatus) -> list[pb.Problem]:
-    found = [pb.Problem(kind=kind, node_id=node, message=text) for kind, node, text in status.problems]
+    found = [
+        pb.Problem(kind=kind, node_id=node, message=text, verdict=verdict)
+        for kind, node, text, verdict in status.problems
+    ]
     if status.grace:
         found.append(pb.Problem(kind="grace_period", node_id=status.grace.node, message=status.grace.message))
     return found

@@ -9,6 +9,9 @@ CODES = {reason: grpc.StatusCode[name] for reason, (name, _) in STATUSES.items()
 REASON_TRAILER = "lockd-reason"
 """The trailer with the name of the error's reason in ASCII. lockd's own client reads it."""
 
+DETAIL_TRAILER = "lockd-detail-bin"
+"""The trailer with the error's ErrorDetail, if it has one."""
+
 CLUSTER_HEADER = "lockd-cluster-id"
 """An optional request header with the ID of the cluster that the call is meant for."""
 

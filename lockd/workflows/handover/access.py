@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 
 from lockd.workflows.databases import Address, exists, tables
-from lockd.workflows.databases.connections import SQLITE_JOURNALS
+from lockd.workflows.databases.connections import SQLITE_JOURNALS, Damaged
 from lockd.workflows.databases.identity import is_same_database
 from lockd.workflows.handover.errors import Forbidden
 from lockd.workflows.handover.settings import Settings
@@ -62,9 +62,7 @@ def check_not_own(settings: Settings, database: Address) -> None:
         raise Failed(f"{database} is not a regular file")
     try:
         found = tables(database) if exists(database) else []
-    except Failed as error:
-        if "malformed" in str(error):  # a damaged database may be replaced, unlike a file that never was one
-            return
-        raise
+    except Damaged:  # It may be replaced, unlike a file that never was a database.
+        return
     if _OWN_TABLES.intersection(found):
         raise Failed(f"{database} holds the state of a lockd service, so it cannot be a source or a target")

@@ -65,7 +65,7 @@ class Callers:
         grant = self._grant(caller)
         if grant.role.value < role.value:
             what = f"{grant.name} has the role {grant.role.name.lower()}; this requires {role.name.lower()}"
-            raise Refused(Reason.PERMISSION_DENIED, what)
+            raise Refused(Reason.PERMISSION_DENIED, what, required_role=role.name.lower())
         for name in names:
             if not grant.covers(name):
                 what = f"{name} is outside of the prefixes of {grant.name}: {', '.join(grant.prefixes)}"

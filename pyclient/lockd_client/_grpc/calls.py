@@ -33,7 +33,9 @@ CODES = {
 class Cause(Enum):
     """The reason why a connection failed."""
 
-    UNREACHABLE = auto()  # The host has no address, or did not accept a TCP connection.
+    UNRESOLVED = auto()  # The host has no address.
+    REFUSED = auto()  # Nothing listens on the port.
+    UNREACHABLE = auto()  # The host did not accept a TCP connection, for any other reason.
     SILENT = auto()  # The server accepted the connection, but did not respond in time.
     CLOSED = auto()
     NOT_HTTP2 = auto()
@@ -44,6 +46,18 @@ class Cause(Enum):
     UNTRUSTED = auto()
     TLS_FAILED = auto()  # The handshake failed for any other reason.
     FAULT = auto()  # The client's own code raised an unexpected exception.
+    # `failure_of()` tells these apart from UNTRUSTED and CLOSED.
+    WEAK_CERTIFICATE = auto()
+    CLOSED_WITHOUT_CERTIFICATE = auto()  # The client uses TLS, but has no certificate of its own.
+    CLOSED_WITH_CERTIFICATE = auto()
+
+
+NOT_ACCEPTED = (Cause.REFUSED, Cause.UNREACHABLE)
+
+
+def cause_of_connect_error(error: OSError) -> Cause:
+    """Returns the cause of an error in opening a TCP connection."""
+    return Cause.REFUSED if isinstance(error, ConnectionRefusedError) else Cause.UNREACHABLE
 
 
 class ConnectionFailed(Exception):

@@ -7,7 +7,7 @@ import socket
 from contextlib import suppress
 from typing import cast
 
-from lockd_client._grpc.calls import Cause, ConnectionFailed, Status
+from lockd_client._grpc.calls import Cause, ConnectionFailed, Status, cause_of_connect_error
 from lockd_client._grpc.protocol import Protocol
 from lockd_client._grpc.resolver import Address
 from lockd_client._grpc.tls import TlsSession
@@ -164,7 +164,9 @@ class Connection:
                 with suppress(OSError):
                     self._socket.shutdown(socket.SHUT_WR)  # Nothing may follow the gap, even if the error passes.
             elif error.errno != errno.ENOTCONN:  # This means "not yet" on macOS and Windows.
-                cause = Cause.CLOSED if error.errno in (errno.ECONNRESET, errno.EPIPE) else Cause.UNREACHABLE
+                cause = (
+                    Cause.CLOSED if error.errno in (errno.ECONNRESET, errno.EPIPE) else cause_of_connect_error(error)
+                )
                 raise ConnectionFailed(cause, error.strerror or str(error)) from None
             return False
         self._is_connected = True

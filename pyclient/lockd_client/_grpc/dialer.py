@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from lockd_client._grpc.calls import Cause, ConnectionFailed, Status
+from lockd_client._grpc.calls import NOT_ACCEPTED, Cause, ConnectionFailed, Status, cause_of_connect_error
 from lockd_client._grpc.connection import Connection
 from lockd_client._grpc.resolver import Address, Host
 
@@ -56,7 +56,7 @@ class Dialer:
             try:
                 self._attempts.append(self._connect(address))
             except OSError as error:
-                self._failures.append((Cause.UNREACHABLE, error.strerror or str(error)))
+                self._failures.append((cause_of_connect_error(error), error.strerror or str(error)))
             except ConnectionFailed as error:
                 self._failures.append((error.cause, str(error)))
             else:
@@ -66,8 +66,8 @@ class Dialer:
         """Describes the failure that says most. Often a name also has an address at which nothing listens."""
         if not self._failures:
             details = f"DNS resolution failed for {self._host.name}: {self._host.error}"
-            return Status("UNAVAILABLE", details, sent=False, cause=Cause.UNREACHABLE)
-        cause, details = max(reversed(self._failures), key=lambda failure: failure[0] is not Cause.UNREACHABLE)
-        if cause in (Cause.UNREACHABLE, Cause.SILENT):
+            return Status("UNAVAILABLE", details, sent=False, cause=Cause.UNRESOLVED)
+        cause, details = max(reversed(self._failures), key=lambda failure: failure[0] not in NOT_ACCEPTED)
+        if cause in (*NOT_ACCEPTED, Cause.SILENT):
             details = f"failed to connect: {details}"
         return Status("UNAVAILABLE", details, sent=False, cause=cause)

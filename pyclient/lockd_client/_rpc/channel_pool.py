@@ -1,5 +1,6 @@
 """Starts a client's gRPC calls with its credentials, and translates their statuses to Failure values."""
 
+import binascii
 import math
 from collections import Counter
 from collections.abc import Callable
@@ -10,12 +11,14 @@ from google.protobuf.message import DecodeError, Message
 from lockd_client._grpc.calls import Cause, GrpcCall, Metadata, Status
 from lockd_client._grpc.channel import Channel
 from lockd_client._grpc.tls import Pem
+from lockd_client._rpc import release_0_20
 from lockd_client._rpc.credentials import WEAKNESSES, Credentials
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client._runtime import greenlets, poller, process
 from lockd_client._runtime.process import monotonic
 from lockd_client._runtime.signals import defer_signals
 from lockd_client.errors import ClientClosed
+from lockd_client.proto.lockd_pb2 import ErrorDetail
 
 GIVE_UP_AFTER_S = 2.0
 """A server that closes connections during the handshake is retried for this long, since it may be starting."""
@@ -33,6 +36,21 @@ _TLS_REMEDIES = {
     Cause.UNTRUSTED: "its certificate was not issued by a trusted CA: check cacert",
     Cause.TLS_FAILED: "check cacert, cert and key, and the server's TLS versions and ciphers",
 }
+_IF_CLOSED = {
+    Cause.CLOSED: "the node closed the connection immediately: if it requires TLS, set cacert",
+    Cause.CLOSED_WITHOUT_CERTIFICATE: (
+        "TLS handshake failed: if the node requires a client certificate, set cert and key"
+    ),
+    Cause.CLOSED_WITH_CERTIFICATE: (
+        "TLS handshake failed: the node may not accept this client's certificate: check cert and its dates"
+    ),
+}
+"""The advice for a node that closes a new connection. It never says that it requires TLS or a certificate."""
+
+HANDSHAKE_CAUSES = frozenset(
+    {*_TLS_REMEDIES, Cause.WEAK_CERTIFICATE, Cause.CLOSED_WITHOUT_CERTIFICATE, Cause.CLOSED_WITH_CERTIFICATE}
+)
+"""The causes with which a TLS handshake fails, so that a server is certainly running."""
 
 
 class RpcError(Exception):
@@ -218,39 +236,42 @@ class ChannelPool:
 def failure_of(endpoint: str, status: Status, pem: Pem | None) -> Failure:
     """Converts a call's status to a Failure. `pem` has the TLS files that the call used."""
     reason = status.trailers.get(b"lockd-reason", b"").decode("ascii", "replace")
-    details, give_up_after = status.details, math.inf
+    details, cause, give_up_after = status.details, status.cause, math.inf
     if status.code == "DEADLINE_EXCEEDED" and not reason:
         details = "no answer in time"
-    elif status.cause is Cause.NOT_HTTP2:
+    elif cause is Cause.NOT_HTTP2:
         details = HTTP_PORT
         give_up_after = GIVE_UP_AFTER_S
-    elif status.cause is Cause.UNTRUSTED and details in WEAKNESSES:
+    elif cause is Cause.UNTRUSTED and details in WEAKNESSES:
+        cause = Cause.WEAK_CERTIFICATE
         details = f"TLS handshake failed: its certificate {WEAKNESSES[details]} ({details})"
         give_up_after = 0.0
-    elif status.cause in _TLS_REMEDIES:
-        details = f"TLS handshake failed: {_TLS_REMEDIES[status.cause]} ({details})"
+    elif cause in _TLS_REMEDIES:
+        details = f"TLS handshake failed: {_TLS_REMEDIES[cause]} ({details})"
         give_up_after = 0.0
-    elif status.cause is Cause.CLOSED:
-        remedy = _remedy_if_closed(pem)
-        details = f"{remedy}. Otherwise the node may be full: check connections_max and its log ({details})"
+    elif cause is Cause.CLOSED:
+        if pem is not None:
+            cause = Cause.CLOSED_WITHOUT_CERTIFICATE if pem.cert is None else Cause.CLOSED_WITH_CERTIFICATE
+        details = f"{_IF_CLOSED[cause]}. Otherwise the node may be full: check connections_max and its log ({details})"
         give_up_after = GIVE_UP_AFTER_S
     return Failure(
         endpoint=endpoint,
         code=status.code,
         reason=reason,
         details=details,
+        detail=_sent_detail(status) or release_0_20.detail_of(reason, details),
+        cause=cause,
         sent=status.sent,
         give_up_after=give_up_after,
     )
 
 
-def _remedy_if_closed(pem: Pem | None) -> str:
-    """Returns advice for a node that closes a new connection. It never says that it requires TLS or a certificate."""
-    if pem is None:
-        return "the node closed the connection immediately: if it requires TLS, set cacert"
-    if pem.cert is None:
-        return "TLS handshake failed: if the node requires a client certificate, set cert and key"
-    return "TLS handshake failed: the node may not accept this client's certificate: check cert and its dates"
+def _sent_detail(status: Status) -> ErrorDetail | None:
+    """Returns the detail in a call's trailers, or None if it has no valid one."""
+    try:  # gRPC sends binary metadata in base64, usually without the padding.
+        return ErrorDetail.FromString(binascii.a2b_base64(status.trailers[b"lockd-detail-bin"] + b"=="))
+    except KeyError, binascii.Error, DecodeError:
+        return None
 
 
 def ended(endpoint: str) -> Failure:

@@ -1,6 +1,6 @@
 """Builds the call for a node's status, and converts its response."""
 
-from lockd_client._rpc import methods
+from lockd_client._rpc import methods, release_0_20
 from lockd_client._rpc.calls import Call
 from lockd_client.cluster import Member, Peer, Problem, Quota, QuotaBound, Status
 from lockd_client.proto import lockd_pb2
@@ -85,7 +85,8 @@ def _member(message: lockd_pb2.Member) -> Member:
 
 
 def _problem(message: lockd_pb2.Problem) -> Problem:
-    return Problem(kind=message.kind, node_id=message.node_id, message=message.message)
+    verdict = message.verdict or release_0_20.verdict_of(message)
+    return Problem(kind=message.kind, node_id=message.node_id, message=message.message, verdict=verdict)
 
 
 def quota_of(message: lockd_pb2.Quota) -> Quota:

@@ -4,14 +4,15 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from lockd_client._grpc.calls import Cause
+from lockd_client._rpc.channel_pool import HANDSHAKE_CAUSES
+from lockd_client._rpc.retry import cause_of
 from lockd_client._runtime.signatures import signature_of
 from lockd_client.client import LockdClient
 from lockd_client.distributed_lock.probing import uses_tls
 from lockd_client.distributed_lock.servers import PROBE_S, TTL_S, Hold, Refused, Unreachable
 from lockd_client.errors import InvalidArgument, LockdError, OutcomeUnknown, Unavailable
 from lockd_client.locks import Lock
-
-_HANDSHAKE, _CLOSED = "TLS handshake failed", "closed the connection"  # fragments of the client's error messages
 
 FIELDS = frozenset(signature_of(LockdClient).parameters) | {"ttl"}
 
@@ -75,9 +76,9 @@ def _probe(client: LockdClient) -> None:
 def _refusal(endpoint: str, error: LockdError) -> str:
     """Returns why a running node rejected this client, or an empty string if no node responded."""
     details = error.last_error or str(error)
-    if not isinstance(error, Unavailable | OutcomeUnknown) or _HANDSHAKE in details:
+    if not isinstance(error, Unavailable | OutcomeUnknown) or cause_of(error) in HANDSHAKE_CAUSES:
         return details
     host, _, port = endpoint.rpartition(":")
-    if _CLOSED in details and uses_tls(host.strip("[]"), int(port)):
+    if cause_of(error) is Cause.CLOSED and uses_tls(host.strip("[]"), int(port)):
         return f"{endpoint} requires TLS, but the entry has no cacert"
     return ""

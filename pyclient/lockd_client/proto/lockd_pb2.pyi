@@ -1814,14 +1814,32 @@ class Result(_message.Message):
     def __init__(self, id: _Optional[int] = ..., lock: _Optional[_Union[LockResponse, _Mapping]] = ..., unlock: _Optional[_Union[UnlockResponse, _Mapping]] = ..., cancel: _Optional[_Union[CancelResponse, _Mapping]] = ..., is_locked: _Optional[_Union[IsLockedResponse, _Mapping]] = ..., get: _Optional[_Union[GetResponse, _Mapping]] = ..., list: _Optional[_Union[ListResponse, _Mapping]] = ..., renew: _Optional[_Union[RenewResponse, _Mapping]] = ..., check_token: _Optional[_Union[CheckTokenResponse, _Mapping]] = ..., open_session: _Optional[_Union[OpenSessionResponse, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAliveResponse, _Mapping]] = ..., close_session: _Optional[_Union[CloseSessionResponse, _Mapping]] = ..., status: _Optional[_Union[StatusResponse, _Mapping]] = ..., error: _Optional[_Union[Error, _Mapping]] = ..., convert: _Optional[_Union[LockResponse, _Mapping]] = ..., take_over: _Optional[_Union[LockResponse, _Mapping]] = ..., ask: _Optional[_Union[AskResponse, _Mapping]] = ...) -> None: ...
 
 class Error(_message.Message):
-    __slots__ = ("code", "reason", "message")
+    __slots__ = ("code", "reason", "message", "detail")
     CODE_FIELD_NUMBER: _ClassVar[int]
     REASON_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    DETAIL_FIELD_NUMBER: _ClassVar[int]
     code: int
     reason: str
     message: str
-    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
+    detail: ErrorDetail
+    def __init__(self, code: _Optional[int] = ..., reason: _Optional[str] = ..., message: _Optional[str] = ..., detail: _Optional[_Union[ErrorDetail, _Mapping]] = ...) -> None: ...
+
+class ErrorDetail(_message.Message):
+    __slots__ = ("limit", "field", "given", "least", "most", "required_role")
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    FIELD_FIELD_NUMBER: _ClassVar[int]
+    GIVEN_FIELD_NUMBER: _ClassVar[int]
+    LEAST_FIELD_NUMBER: _ClassVar[int]
+    MOST_FIELD_NUMBER: _ClassVar[int]
+    REQUIRED_ROLE_FIELD_NUMBER: _ClassVar[int]
+    limit: str
+    field: str
+    given: int
+    least: int
+    most: int
+    required_role: str
+    def __init__(self, limit: _Optional[str] = ..., field: _Optional[str] = ..., given: _Optional[int] = ..., least: _Optional[int] = ..., most: _Optional[int] = ..., required_role: _Optional[str] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
     __slots__ = ("brief",)
@@ -1940,14 +1958,16 @@ class StatusResponse(_message.Message):
     def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: _Optional[bool] = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., slow_disk: _Optional[str] = ..., max_machine_version: _Optional[int] = ..., has_next_peer_secret: _Optional[bool] = ..., commit: _Optional[str] = ..., restored_token: _Optional[int] = ..., warnings: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
 
 class Problem(_message.Message):
-    __slots__ = ("kind", "node_id", "message")
+    __slots__ = ("kind", "node_id", "message", "verdict")
     KIND_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    VERDICT_FIELD_NUMBER: _ClassVar[int]
     kind: str
     node_id: int
     message: str
-    def __init__(self, kind: _Optional[str] = ..., node_id: _Optional[int] = ..., message: _Optional[str] = ...) -> None: ...
+    verdict: str
+    def __init__(self, kind: _Optional[str] = ..., node_id: _Optional[int] = ..., message: _Optional[str] = ..., verdict: _Optional[str] = ...) -> None: ...
 
 class DiagnoseRequest(_message.Message):
     __slots__ = ()

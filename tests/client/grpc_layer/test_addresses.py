@@ -176,7 +176,7 @@ def test_call_fails_as_not_sent_if_the_name_has_never_existed(client, dns):
     dns.records.clear()
     status = client.status(client.start())
     assert status.details == f"DNS resolution failed for {NAME}: Name or service not known"
-    assert (status.code, status.sent, status.cause) == ("UNAVAILABLE", False, Cause.UNREACHABLE)
+    assert (status.code, status.sent, status.cause) == ("UNAVAILABLE", False, Cause.UNRESOLVED)
 
 
 def test_call_fails_as_not_sent_if_the_name_server_is_down_from_the_start(client, dns):

@@ -122,7 +122,7 @@ def test_repeated_call_counts_as_sent_if_its_second_attempt_is_cut_off(client, s
 def test_call_to_a_closed_port_counts_as_not_sent(closed_later):
     client = closed_later(LayerClient(f"127.0.0.1:{free_port()}"))
     status = client.status(client.start())
-    assert (status.code, status.sent, status.cause) == ("UNAVAILABLE", False, Cause.UNREACHABLE)
+    assert (status.code, status.sent, status.cause) == ("UNAVAILABLE", False, Cause.REFUSED)
 
 
 @pytest.mark.parametrize("code", ["DEADLINE_EXCEEDED", "CANCELLED"])

@@ -10,6 +10,7 @@ import pytest
 from lockd_client import AlreadyDone, InvalidArgument, LockTimeout, Unavailable, now
 from lockd_client._holds import periodic_hold
 from lockd_client._holds.periodic_hold import OUTAGE_S
+from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
 from lockd_client._rpc.runs import record_of
 from lockd_client._schedules import run_spec
 from lockd_client._schedules.periods import DAY_S, HOUR_S
@@ -87,9 +88,14 @@ def test_failed_wait_says_whether_a_period_has_gone_without_a_run(job, wait, age
     assert ("period" in raised.value.last_error) == bool(missed)
 
 
+def out_of_range(field, least=0, most=0):
+    detail = lockd_pb2.ErrorDetail(field=field, least=least, most=most)
+    return AttemptLog(Repeat.BY_ID).failed(Failure(endpoint="db1", code="INVALID_ARGUMENT", detail=detail))
+
+
 def test_wait_that_is_too_long_for_the_nodes_goes_on_in_shorter_steps(driver, job):
     steps = Steps(job().acquire("agent", math.inf))
-    assert steps.answer(InvalidArgument("wait_ms is too long")).wait == pytest.approx(HOUR_S / 2, abs=1)
+    assert steps.answer(out_of_range("wait_ms")).wait == pytest.approx(HOUR_S / 2, abs=1)
     driver.clock.advance(steps.call.wait)
     assert steps.answer(BUSY).retry_window.queued_by == math.inf
     assert steps.finish(grant(run=record()))
@@ -98,18 +104,18 @@ def test_wait_that_is_too_long_for_the_nodes_goes_on_in_shorter_steps(driver, jo
 def test_job_runs_if_the_nodes_allow_waits_of_only_a_second(job):
     steps = Steps(job().acquire("agent", math.inf))
     while steps.call.wait > 1.01:
-        steps.answer(InvalidArgument("wait_ms is too long"))
+        steps.answer(out_of_range("wait_ms"))
     assert steps.finish(grant(run=record()))
 
 
 def test_job_fails_if_the_nodes_allow_no_wait_at_all(job):
     with pytest.raises(InvalidArgument):
-        play(job().acquire("agent", math.inf), *[InvalidArgument("wait_ms is too long")] * 20)
+        play(job().acquire("agent", math.inf), *[out_of_range("wait_ms")] * 20)
 
 
-@pytest.mark.parametrize(("limits", "ttl_ms"), [("1000 to 20000", 20_000), ("40000 to 90000", 40_000)])
+@pytest.mark.parametrize(("limits", "ttl_ms"), [((1000, 20_000), 20_000), ((40_000, 90_000), 40_000)])
 def test_default_ttl_is_moved_to_the_nearest_limit_once(job, limits, ttl_ms):
-    refusal = InvalidArgument(f"ttl_ms is 30000; it must be {limits}")
+    refusal = out_of_range("ttl_ms", *limits)
     steps = Steps(job(has_default_ttl=True).acquire("agent", math.inf))
     assert steps.answer(refusal).message.ttl_ms == ttl_ms
     with pytest.raises(InvalidArgument):
