@@ -1,12 +1,15 @@
 # Runs any job of the pipeline, and notes its start and end in the file `journal`.
 #
 # A job is named like `wheat-1.dump.2`, after its genome, release, analysis and part. It waits while the file NAME.hold
-# exists, and then fails if NAME.fail exists.
+# exists, and then fails if NAME.fail exists. If the event has a SQLite database, each part of the dump notes its number
+# of genes in the file NAME.genes.
 package DumpsStep;
 
 use strict;
 use warnings;
 use autodie qw(open close);
+
+use DBI;
 
 use parent 'Bio::EnsEMBL::Hive::Process';
 
@@ -31,7 +34,21 @@ sub run {
         sleep 1;
     }
     die "no space left for $name\n" if -e "$name.fail";
+    my $event = $self->param_is_defined('event') ? $self->param('event') : {};
+    if ( $event->{database_uri} && $self->input_job->analysis->logic_name eq 'dump' ) {
+        count_genes( $event->{database_uri}, "$name.genes" );
+    }
     note("end $name");
+    return;
+}
+
+sub count_genes {
+    my ( $uri, $path ) = @_;
+    my $database = DBI->connect( 'dbi:SQLite:' . substr( $uri, length 'sqlite:///' ), q{}, q{}, { RaiseError => 1 } );
+    my ($count) = $database->selectrow_array('SELECT COUNT(*) FROM gene');
+    open my $file, '>', $path;
+    print {$file} $count;
+    close $file;
     return;
 }
 

@@ -11,12 +11,14 @@ Wheat has the trouble in each scenario. Its events must stay in order, and those
 import itertools
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 from sqlalchemy import inspect
 
+from lockd.workflows import handover
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.event import AlreadyRunning, EventJob, Events, Settings, State, polling, tracking
 from lockd.workflows.event.lookups import Lookups, Process
@@ -26,6 +28,8 @@ from tests.workflows import conftest as servers
 from tests.workflows.event import conftest as service
 from tests.workflows.event import hives, progress
 from tests.workflows.event.progress import alerts, define
+from tests.workflows.handover.engine import Service
+from tests.workflows.inline import run_job
 
 pytestmark = pytest.mark.external
 
@@ -243,6 +247,65 @@ def test_event_fails_if_its_failed_job_is_forgiven(events, pipeline):
     pipeline.run("beekeeper.pl", "-forgive_failed_jobs", "-analyses_pattern", "plan")
     events.retry(wheat.process, wheat.id)
     says(events, wheat, "marked 1 of its eHive jobs as done by hand")
+
+
+@pytest.fixture
+def hand_over(tmp_path, lockd_client) -> Iterator[Callable[[int], Address]]:
+    """Yields a function that hands over a database with this many genes, and returns its target."""
+    (tmp_path / "handovers").mkdir()
+    handovers = Service(tmp_path / "handovers", lockd_client)
+
+    def run(genes: int) -> Address:
+        handovers.submit(handovers.source(genes), f"h{genes}")
+        run_job(handovers.jobs, lockd_client, handover.build_workflow(handovers.settings), f"h{genes}")
+        return handovers.target
+
+    with closing(handovers.jobs.database):
+        yield run
+
+
+def start_dump(events: Events, pipeline: Pipeline, database: Address) -> EventJob:
+    """Starts a dump of wheat, and waits until its first part has read the database."""
+    pipeline.create()
+    pipeline.run("tweak_pipeline.pl", "-SET", "pipeline.hive_use_param_stack=1")
+    wheat = progress.submit(events, "dumps", "wheat", release=1, database_uri=database.uri)
+    pipeline.start_beekeeper()
+    pipeline.wait_for("end wheat-1.dump.1")
+    return wheat
+
+
+def dumped_genes(pipeline: Pipeline) -> list[int]:
+    return [int((pipeline.folder / f"wheat-1.dump.{part}.genes").read_text()) for part in (1, 2)]
+
+
+def test_job_that_a_correction_overlaps_fails_once_and_its_retry_is_consistent(events, pipeline, hand_over):
+    hold = pipeline.mark("wheat-1.dump.2.hold")
+    wheat = start_dump(events, pipeline, hand_over(3))
+    hand_over(4)
+    says(events, wheat, "The job will fail when dumps ends")
+    hold.unlink()
+    says(events, wheat, "Event failed: handover:h4 replaced")
+    assert dumped_genes(pipeline) == [3, 4]
+    assert pipeline.journal().count("start wheat-1.plan.0") == 1
+    events.retry(wheat.process, wheat.id)
+    says(events, wheat, "dumps has succeeded")
+    assert dumped_genes(pipeline) == [4, 4]
+    assert events.get(wheat.process, wheat.id).output == {"published": "wheat-1"}
+    assert len(alerts(events.jobs, wheat)) == 1
+
+
+def test_retry_after_a_correction_discards_the_failed_run_that_blocks_the_pipeline(events, pipeline, hand_over):
+    fault = pipeline.mark("wheat-1.dump.2.fail")
+    wheat = start_dump(events, pipeline, hand_over(3))
+    says(events, wheat, "Some have failed, so retry their events")
+    hand_over(4)
+    fault.unlink()
+    events.retry(wheat.process, wheat.id)
+    says(events, wheat, "dumps has succeeded")
+    pipeline.run("beekeeper.pl", "-balance_semaphores")
+    assert pipeline.execute("SELECT job_id FROM job WHERE status <> 'DONE'") == []
+    assert dumped_genes(pipeline) == [4, 4]
+    assert pipeline.journal().count("start wheat-1.publish.0") == 1
 
 
 def test_stand_in_has_only_ehives_columns_and_derives_the_same_statuses(pipeline, hive):
