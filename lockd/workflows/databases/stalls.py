@@ -130,8 +130,8 @@ def _blame_events(wait: Wait, readers_of: Callable[[Address], Sequence[str]]) ->
     if not processes:
         return ""
     return (
-        f"it is being read, and an event is running {' and '.join(processes)} on it. Let that query finish, or cancel "
-        f"the event's job, which `lockd event list {processes[0]} --state running` shows. {_GOES_ON}, unless another "
+        f"it is in use, and an event is running {' and '.join(processes)} on it. Let that query finish, or cancel the "
+        f"event's job, which `lockd event list {processes[0]} --state running` shows. {_GOES_ON}, unless another "
         "program is using the database too"
     )
 

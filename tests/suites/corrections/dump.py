@@ -1,6 +1,7 @@
 """An event's command, which reads the version of the genes and then that of the transcripts, and notes both.
 
-It pauses at random, and half of its runs read in one transaction. The only argument is the path of the journal.
+It pauses at random, and half of its runs read in one transaction. The others stop between the tables for as long as the
+file `hold` exists beside the journal, whose path is the only argument.
 """
 
 import json
@@ -9,6 +10,7 @@ import random
 import sqlite3
 import sys
 import time
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -40,13 +42,16 @@ def note(*words: str) -> None:
 def main() -> None:
     note("start")
     cursor = connect(json.load(sys.stdin)["database_uri"]).cursor()
-    if random.random() < 0.5:
+    is_in_transaction = random.random() < 0.5
+    if is_in_transaction:
         cursor.execute("BEGIN")
-    found = []
-    for table in ("gene", "transcript"):
-        found.append(version_of(cursor, table))
-        time.sleep(random.uniform(0, PAUSE_MAX_S))
-    note("end", *found)
+    genes = version_of(cursor, "gene")
+    time.sleep(random.uniform(0, PAUSE_MAX_S))
+    while not is_in_transaction and Path(sys.argv[1]).with_name("hold").exists():
+        time.sleep(0.1)
+    transcripts = version_of(cursor, "transcript")
+    time.sleep(random.uniform(0, PAUSE_MAX_S))
+    note("end", genes, transcripts)
 
 
 if __name__ == "__main__":

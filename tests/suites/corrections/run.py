@@ -170,17 +170,24 @@ class Trial:
             self.sources[version] = site.create_source(version)
         if kind in ("identical", "cancelled before its swap"):
             self.harmless.add(id)
+        if self.chance.random() < 0.7:  # On a slow machine, most dumps would otherwise end before the swap.
+            (site.folder / "hold").touch()
         if kind == "cancelled before its swap":
             self._cancel_before_swap(id, version)
         else:
             with site.lockd.lock(assemblies_lock(site.target)):  # This keeps the handover between swap and metadata.
                 self._submit(id, version, kind)
+                if self.chance.random() < 0.7:
+                    wait_for(lambda: site.handover(id).step == "metadata")
                 self._pause()
                 self._dump()
+                if self.chance.random() < 0.5:
+                    (site.folder / "hold").unlink(missing_ok=True)
                 self._pause()
                 if kind == "cancelled":
                     self._cancel(id)
         ended = site.ended(id)
+        (site.folder / "hold").unlink(missing_ok=True)
         if ended.state is JobState.CANCELLED and "Retry the handover" in ended.message:
             site.handovers.retry_handover(id)
             ended = site.ended(id)
@@ -231,18 +238,19 @@ class Trial:
     def _check_last_output(self) -> None:
         last = self._last_job()
         if last.state is State.FAILED:
-            self._check_failure(last)
-            assert self.site.handover(last.correction["handover"]).state is not JobState.SUCCEEDED, last.message
+            assert self._blamed_by(last).state is not JobState.SUCCEEDED, last.message
             self.retries[last.id] += 1
             self.site.events.retry_job("dump", last.id)
             last = self._last_job()
         assert last.state is State.COMPLETE, last.message
         assert self.site.journal()[-1] == [last.id, "end", self.kept[-1], self.kept[-1]]
 
-    def _check_failure(self, job: EventJob) -> None:
+    def _blamed_by(self, job: EventJob) -> Job:
+        """Checks that a job has failed for a handover that may have changed something, and returns that handover."""
         assert job.correction, job.message
         assert job.correction["handover"] not in self.harmless, job.message
         self.counts[f"jobs failed, {job.correction['kind'].lower()}"] += 1
+        return self.site.handover(job.correction["handover"])
 
     def check(self) -> None:
         """Checks every job against the journal."""
@@ -257,7 +265,7 @@ class Trial:
                 assert is_sound, f"job {job.id} has succeeded with {outputs[job.id]}"
                 self.counts["jobs succeeded"] += 1
             else:
-                self._check_failure(job)
+                self._blamed_by(job)
                 self.counts["failed jobs with a mixed or withdrawn output"] += not is_sound
 
 

@@ -142,7 +142,8 @@ def test_running_job_reports_a_correction_once_and_links_to_its_handover(site, j
         seen.append(job_message(site.now(job)))
 
     monkeypatch.setattr(site.service.jobs, "submit", submit_with_console)
-    job, seen = site.submit(), []
+    job = site.submit()
+    seen: list[pb.Job] = []
     site.dump(correct, job=job)
     url = "https://handovers.example.org/ui/handover?token=h2"
     assert seen[0].state == pb.RUNNING

@@ -1,5 +1,7 @@
 """Tests which sequences of a database's changes count as a correction."""
 
+from dataclasses import replace
+
 import pytest
 
 from lockd.workflows.databases import Address
@@ -10,13 +12,16 @@ DATABASE = Address.of("mysql://staging/moss_core_110_1")
 
 
 def parse(text: str) -> list[Change]:
-    """Parses changes such as `1:a 2:undo 3:b?`. Each has a handover and a content, and `?` marks an unknown outcome."""
+    """Parses changes such as `1:a 2:undo 3:b?`. Each has a handover and a content, and `?` marks an unknown outcome.
+
+    `…` marks one that is still running.
+    """
     changes = []
     for place, word in enumerate(text.split()):
         handover, content = word.rstrip("?…").split(":")
         content = {"undo": RESTORED, "drop": DROPPED}.get(content, content)
-        flags = {"is_certain": word[-1] not in "?…", "is_running": word[-1] == "…"}
-        changes.append(Change(name=str(place), handover=handover, content=content, **flags))
+        change = Change(name=str(place), handover=handover, content=content)
+        changes.append(replace(change, is_certain=word[-1] not in "?…", is_running=word[-1] == "…"))
     return changes
 
 
@@ -60,4 +65,6 @@ def test_only_a_change_that_may_bring_other_content_is_a_correction(before, duri
 )
 def test_correction_links_only_to_a_console_on_the_web(console, url):
     change = Change(name="0", handover="x+y", content="a", console=console)
-    assert correction_since(DATABASE, [change], "")["url"] == url
+    found = correction_since(DATABASE, [change], "")
+    assert found
+    assert found["url"] == url
