@@ -3,6 +3,7 @@
 import json
 import ssl
 from collections.abc import Mapping
+from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any
 
@@ -27,6 +28,13 @@ class Untrusted(Failed):
     """A service's certificate could not be verified."""
 
 
+@dataclass(slots=True)
+class Challenge:
+    """Remembers how a service has asked for a token, so that polling it does not fill its audit log with refusals."""
+
+    header: str | None = None
+
+
 def send(
     name: str,
     method: str,
@@ -36,6 +44,7 @@ def send(
     *,
     takes_token: bool,
     timeout: float = RESPONSE_S,
+    challenge: Challenge | None = None,
 ) -> tuple[httpx.Response, str]:
     """Sends a request with a JSON body, and returns the response, whatever its status, and its text.
 
@@ -43,10 +52,14 @@ def send(
     Raises TryAgain if there is no answer, and Failed if the service is not trusted or the credentials cannot be used.
     """
     request = partial(_request, f"{name} at {mask_passwords(url)}", method, url, body, credentials, timeout)
+    challenge = challenge or Challenge()
+    if challenge.header is not None:
+        return request(credentials.authorization(url, challenge.header) or "")
     response, text = request()
     if response.status_code == httpx.codes.UNAUTHORIZED and takes_token:
-        challenge = response.headers.get("WWW-Authenticate", "")
-        if authorization := credentials.authorization(url, challenge):
+        header = response.headers.get("WWW-Authenticate", "")
+        if authorization := credentials.authorization(url, header):
+            challenge.header = header
             return request(authorization)
     return response, text
 

@@ -30,7 +30,7 @@ from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.memory import JobMemory
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.serving.callers import Callers
-from lockd.workflows.serving.event_jobs import event_jobs_of
+from lockd.workflows.serving.event_jobs import EventJobs
 from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.job_api import (
     JobApi,
@@ -58,6 +58,7 @@ class HandoverService:
         self._api, self._settings, self._callers = api, settings, callers
         self._health, self._reject = health, reject
         self._backlog = Backlog(api.jobs.database, KIND, place_of)
+        self._event_jobs = EventJobs(settings)
         self._dry_runs = FairSlots("dry_runs_max", DRY_RUNS_MAX)
 
     async def report_bad_request(self, caller: Caller, given: Mapping[str, str], reason: str) -> None:
@@ -113,7 +114,7 @@ class HandoverService:
         def may_see(lock: str) -> bool:
             return self._callers.covers(caller, [lock])
 
-        return await self._api.run_slow(partial(event_jobs_of, self._settings, job, may_see))
+        return await self._api.run_slow(partial(self._event_jobs.of, job, may_see))
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)

@@ -1,20 +1,26 @@
 """Tests what a handover says about the jobs in the event service. Neither service has workers."""
 
+import asyncio
 from dataclasses import replace
 
 import httpx
 import pytest
 
+from lockd.config import Auth
 from lockd.workflows import handover
 from lockd.workflows.jobs import State
 from lockd.workflows.jobs.store import update_job
-from lockd.workflows.serving.event_jobs import event_jobs_of
+from lockd.workflows.serving.callers import TokenAuth
+from lockd.workflows.serving.event_jobs import EventJobs
 from lockd.workflows.serving.main import event_service, handover_service
+from lockd.workflows.settings import LockdSettings
 from tests.cli.handovers import run
+from tests.support.node import running
 from tests.support.ports import free_port
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
 from tests.workflows.handover import samples
-from tests.workflows.serving.service import started
+from tests.workflows.serving.credentials import call, secret, token
+from tests.workflows.serving.service import serving, started
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +50,7 @@ class Site:
             update_job(connection, number, **values)
 
     def found(self, may_see=lambda _lock: True):
-        return event_jobs_of(self.settings, self.jobs.get("handover", "h"), may_see)
+        return EventJobs(self.settings).of(self.jobs.get("handover", "h"), may_see)
 
 
 @pytest.fixture
@@ -85,6 +91,19 @@ def test_started_jobs_are_named_without_states_while_the_event_service_is_down(s
     assert [(job.genome, job.state) for job in found.started] == [("newt", "")]
     assert "does not answer" in found.missing
     assert "S3cret" not in found.missing
+
+
+async def test_event_service_that_requires_a_token_refuses_only_the_first_request(tmp_path, events, monkeypatch):  # noqa: F811
+    async with running(auth=Auth(tokens=(token("handovers", "lock"),))) as node:
+        callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
+        async with serving(tmp_path, kind="event", make=event_service(events), callers=callers) as service:
+            monkeypatch.setenv("LOCKD_TOKEN", secret("handovers"))
+            reader = EventJobs(Site(tmp_path, service).settings)
+            for _ in range(3):
+                found = await asyncio.to_thread(reader.of, service.jobs.get("handover", "h"), lambda _lock: True)
+                assert not found.missing
+            metrics = (await call(service, "GET", "/metrics", "handovers")).text
+    assert [line.split()[-1] for line in metrics.splitlines() if "UNAUTHENTICATED" in line.upper()] == ["1.0"]
 
 
 def test_command_line_shows_a_handovers_jobs_with_their_states(site):
