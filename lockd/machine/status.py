@@ -52,7 +52,7 @@ def run_state(run: Run) -> RunState:
         return RunState.STOPPING if run.is_held else RunState.CANCELLED
     if run.is_held:
         return RunState.RUNNING
-    was_tried = run.used_attempts or run.failure_code  # A command that is missing has a code, but uses no attempt.
+    was_tried = run.used_attempts or run.failure_code  # A command that cannot start has a code, but uses no attempt.
     return RunState.SKIPPED if run.paused and not was_tried else RunState.FAILED
 
 

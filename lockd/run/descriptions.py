@@ -2,6 +2,7 @@
 
 import os
 import signal
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
@@ -16,13 +17,17 @@ _WHY_NOT_STARTED = {NOT_FOUND: "command missing", os.EX_USAGE: "redirection refu
 
 
 def state_of(record: RunRecord) -> str:
-    if record.succeeded:
-        return "succeeded"
-    if record.cancelled:
-        return "stopping" if record.running else "cancelled"
-    if record.paused and record.failure == "not_started":
-        return "skipped"
-    return "running" if record.running else "failed"
+    """Returns the state that the node gives a run, in words. If an older node gives none, it names a flag."""
+    return in_words(record.state) or next(flags_of(record, "succeeded", "running"), "ended")
+
+
+def in_words(state: str | None) -> str:
+    return (state or "").replace("_", " ")
+
+
+def flags_of(value: object, *names: str) -> Iterator[str]:
+    """Yields the names of those of a value's flags that are true."""
+    return (name for name in names if getattr(value, name))
 
 
 def signal_name(number: int) -> str:
@@ -31,8 +36,12 @@ def signal_name(number: int) -> str:
 
 def describe_failure(record: RunRecord) -> str:
     """Returns why the last attempt failed, such as `exit code 3`, or an empty string if that is not known."""
-    if record.cancelled or record.paused:
-        return _describe_intervention(record)
+    if record.paused and record.state == "failed":
+        return f"{_cause(record) or 'failed'}; retry skipped, {describe_pause(record.paused)}"
+    return _describe_intervention(record) if record.cancelled or record.paused else _cause(record)
+
+
+def _cause(record: RunRecord) -> str:
     code = record.failure_code
     descriptions = {
         None: "",
@@ -71,10 +80,14 @@ def time_of(record: RunRecord) -> str:
 
 def describe_attempt(record: RunRecord) -> str:
     """Returns text such as `attempt 2 by ann@web1:7 succeeded at 2026-03-29 04:10:07`."""
-    if record.cancelled or record.paused:
-        return _describe_intervention(record)
+    if record.paused and record.state == "failed":
+        return f"{describe_pause(record.paused)}, after {_describe_last_attempt(record)}"
+    return _describe_intervention(record) if record.cancelled or record.paused else _describe_last_attempt(record)
+
+
+def _describe_last_attempt(record: RunRecord) -> str:
     state = "has been running since" if record.running else f"{state_of(record)} at"
-    why = f" ({describe_failure(record)})" if record.failure else ""
+    why = f" ({_cause(record)})" if record.failure else ""
     return f"attempt {record.attempts} by {escaped(record.owner) or 'an unnamed owner'} {state} {time_of(record)}{why}"
 
 

@@ -13,7 +13,7 @@ from lockd_client._rpc import methods
 from lockd_client._rpc.calls import Call
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.command import run
-from tests.support.eventually import TIMEOUT_S
+from tests.support.eventually import TIMEOUT_S, eventually
 
 RUN = "lockd run job --cron @yearly"
 
@@ -103,7 +103,8 @@ def test_paused_job_is_shown_and_not_run_and_quiet_hosts_print_nothing(sh, cli):
     assert sh.run(f"{RUN} --quiet -- echo ran") == (1, "", "")
     code, stdout, stderr = sh.run(f"{RUN} -- echo ran")
     assert (code, stdout) == (1, "")
-    assert ": repairs\nTo try again, resume the job and forget the record: lockd runs forget" in stderr
+    assert ": repairs, after attempt 1 by " in stderr
+    assert "\nTo try again, resume the job and forget the record: lockd runs forget" in stderr
     forgetting = cli("runs forget job --job")
     assert forgetting.exit_code == 1
     assert "Resume it first:\nlockd runs resume job" in forgetting.stderr
@@ -123,3 +124,71 @@ def test_paused_job_is_not_said_to_be_due_at_a_time_that_it_skips(cli, lockd_ser
     lockd_server.advance(7200)
     lockd_client.resume_job("job")
     assert re.search(r" by \d{4}-", cli("runs jobs").stdout)
+
+
+def request(lockd_client, key, **fields):
+    """Asks for a run of a daily job, and returns the response."""
+    message = pb.LockRequest(name="job", mode=pb.ONCE, key=key, schedule="@daily", due_in_ms=86_400_000, **fields)
+    return lockd_client._transport.ask(Call(methods.LOCK, message))
+
+
+def test_cancel_warns_of_a_waiting_run_and_its_advice_keeps_that_from_starting(cli, lockd_server, lockd_client):
+    request(lockd_client, "monday")
+    with ThreadPoolExecutor(1) as pool:
+        waiting = pool.submit(request, lockd_client, "tuesday", wait_ms=-1)
+        eventually(lambda: lockd_client.get("job").waiters_count)
+        said = cli("runs cancel job --reason hangs").stderr.splitlines()
+        advice = said[said.index("To prevent that, pause the job first:") + 1]
+        assert run(lockd_server.endpoint, *shlex.split(advice)[1:]).exit_code == 0
+    assert "Run tuesday is waiting, and starts when this one has stopped." in said
+    assert waiting.result().run.state == pb.RUN_SKIPPED
+
+
+def test_pause_names_an_overlapping_run_that_goes_on_after_a_later_one_was_cancelled(cli, lockd_client):
+    for key in "monday", "tuesday":
+        request(lockd_client, key, overlap=True)
+    lockd_client.cancel_run("job", "tuesday", reason="hangs")
+    said = cli("runs pause job --for 1h --reason repairs").stderr
+    assert "Its run monday goes on. To stop it:\nlockd runs cancel " in said
+    assert "tuesday" not in said
+
+
+@pytest.mark.usefixtures("failed_job")
+def test_cancel_says_who_was_first_and_how_each_scheduler_runs_the_job_again(cli, lockd_client):
+    lockd_client.cancel_run("job", reason="wrong input", owner="bo")
+    said = cli("runs cancel job --reason hangs --yes").stderr
+    assert re.search(r"had already been cancelled at .* by bo: wrong input", said)
+    assert re.search(r"under lockd cron:\nlockd cron .*CRONTAB --run job\n.*\nlockd runs forget ", said)
+
+
+def test_failed_run_is_listed_as_failed_after_a_pause_has_skipped_its_retry(cli, lockd_client):
+    lockd_client.unlock(request(lockd_client, "monday").token)
+    lockd_client.pause_job("job", 3600, reason="repairs")
+    for key in "monday", "tuesday":
+        request(lockd_client, key)
+    listed = cli("runs list").stdout
+    assert re.search(r"tuesday +skipped +paused until", listed)
+    assert re.search(r"monday +failed +failed; retry skipped, paused until", listed)
+    assert " paused, failed " in cli("runs jobs").stdout
+
+
+@pytest.mark.usefixtures("failed_job")
+def test_listings_show_the_flags_of_a_node_that_gives_no_states(cli, lockd_client, monkeypatch):
+    lockd_client.run_once("done", every=3600)(lambda: None)()
+    for table in "_RUN_STATES", "_JOB_STATES":
+        monkeypatch.setattr(f"lockd_client._rpc.runs.{table}", {})
+    runs, jobs = cli("runs list"), cli("runs jobs")
+    assert re.findall(r"^(\w+) +\S+ +([a-z]+) ", runs.stdout, re.M) == [("done", "succeeded"), ("job", "ended")]
+    assert re.findall(r"^(\w+) +\S+ +([a-z]+) ", jobs.stdout, re.M) == [("done", "succeeded"), ("job", "failed")]
+    assert "the node is older than 0.21" in runs.stderr
+
+
+def test_report_says_that_it_leaves_out_a_standby_host(cli, lockd_client):
+    request(lockd_client, "monday")
+    assert "leaves out" not in cli("report").stdout
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(request, lockd_client, "monday", wait_ms=-1)
+        eventually(lambda: lockd_client.get("job").waiters_count)
+        report = cli("report").stdout
+        lockd_client.cancel_run("job", reason="the test is over")
+    assert "This leaves out 1 wait of hosts that only stood by" in report

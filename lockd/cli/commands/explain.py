@@ -71,6 +71,8 @@ def explain_command(name: str, output: str, cluster: Cluster) -> None:
         print_wrapped(
             "", f"Its job is {describe_pause(job.pause)}", f"To resume it: {command_line('runs resume', name)}"
         )
+    if job and job.last_attempt.state == "not_yet_run":
+        print_wrapped("", f"Its job has not run yet{', and is overdue' if job.overdue else ''}.")
     if found.runs:
         print_wrapped("", "Its latest runs:", *(f"  {escaped(run.key)}: {describe_attempt(run)}" for run in found.runs))
 

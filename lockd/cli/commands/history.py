@@ -47,7 +47,12 @@ _HEADINGS = (
 )
 _FLEXIBLE = ("OWNER", "NAME", "KEY", "ENDED", "IDENTITY", "REASON", "ASKED BY")
 _SPARE = ("IDENTITY", "REASON", "ASKED BY", "MODE")
-_INTERVENTIONS = ("CANCELLED", "PAUSED", "RESUMED")
+_INTERVENTIONS = {
+    "CANCELLED": "cancelled",
+    "UNCANCELLED": "cancellation undone",
+    "PAUSED": "paused",
+    "RESUMED": "resumed",
+}
 
 
 @click.command("history", short_help="Show who held a lock, when, and how each hold ended.")
@@ -64,8 +69,8 @@ def history_command(
     name: str | None, prefix: bool, limit: int, moment: float | None, since: float | None, output: str, cluster: Cluster
 ) -> None:
     """Show who held the lock NAME, when and for how long, how long they waited for it, and how each hold ended.
-    Requests that waited without getting the lock are included, and so are cancelled runs and pauses. A tree lock is
-    found under its prefix.
+    Requests that waited without getting the lock are included, and so are cancellations and pauses, and who undid
+    them. A tree lock is found under its prefix.
 
     The newest entries come first. With --prefix, or without NAME, they are grouped by lock name.
 
@@ -169,7 +174,7 @@ def _describe_end(each: HistoryEntry) -> str:
         return "still held"
     if each.end in _INTERVENTIONS:
         length = f" for {duration(each.pause)}" if each.pause else ""
-        text = f"{each.end.lower()}{length} by {escaped(actor(each.by, each.by_identity)) or 'an admin'}"
+        text = f"{_INTERVENTIONS[each.end]}{length} by {escaped(actor(each.by, each.by_identity)) or 'an admin'}"
         return f"{text}: {escaped(each.why)}" if each.why else text
     if not each.token:
         return f"not granted: {escaped(each.why)}"

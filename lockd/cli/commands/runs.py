@@ -19,8 +19,8 @@ from lockd.cli.filters import user_at_host, visible_prefixes_with_note
 from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, combined, output_option, yes_option
 from lockd.cli.output.hints import WHY, command_line, note_more, note_wildcard, see
-from lockd.cli.output.locks import describe_holder
-from lockd.cli.output.runs import forget_line, state_of_job
+from lockd.cli.output.locks import SHARED, describe_holder
+from lockd.cli.output.runs import cancel_line, describe_repeating, note_missing_states, state_of_job
 from lockd.cli.output.terminal import confirm, is_terminal, print_json, print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import DURATION, NAME, TEXT
@@ -29,7 +29,7 @@ from lockd.escape import escaped
 from lockd.run.descriptions import describe_attempt, describe_failure, describe_pause, describe_work, state_of
 
 if TYPE_CHECKING:
-    from lockd_client import CancelAnswer, LockdClient, PeriodicJob, RunRecord
+    from lockd_client import CancelAnswer, Holder, LockdClient, PeriodicJob, RunRecord
 
 _RUN_HEADINGS = ("NAME", "KEY", "STATE", "REASON", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
 _JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "REASON", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
@@ -77,6 +77,7 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
             last_resort=("OWNER",),
             spare=("EXPIRES IN", "TOOK"),
         )
+        note_missing_states(records)
     else:
         print_stderr("there are no matching run records" if prefix else "there are no run records")
         note_wildcard(prefix, "runs list")
@@ -89,7 +90,9 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
 @_output_options
 @cluster_options
 def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster) -> None:
-    """List the jobs that use --every or --cron, or those whose names begin with PREFIX.
+    """List the scheduled jobs, or those whose names begin with PREFIX.
+
+    A job of `lockd cron` is listed as soon as it is loaded, and any other after its first attempt.
 
     REASON says why the job is paused or why its last attempt failed, ATTEMPTS counts the attempts at the latest run,
     and BY is who succeeded last. A job stays failed until it succeeds again. It is overdue if it has not succeeded by
@@ -105,6 +108,7 @@ def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster) -> N
         print_table(
             _JOB_HEADINGS, rows, flexible=("REASON", "NAME", "BY"), last_resort=("SCHEDULE",), spare=("BY", "ATTEMPTS")
         )
+        note_missing_states(jobs)
     else:
         print_stderr("there are no matching scheduled jobs" if prefix else "there are no scheduled jobs")
         note_wildcard(prefix, "runs jobs")
@@ -123,8 +127,11 @@ def cancel_command(
 ) -> None:
     """Cancel the run of NAME that is going, or else its newest, or the one with KEY.
 
-    The holder is stopped as by `lockd break`, but no host starts that run again until `lockd runs forget` removes its
-    record. The next scheduled time runs as usual. This requires the admin role.
+    The holder is told to stop, as by `lockd break`. `lockd run` and `lockd cron` then stop their command, whereas a
+    Python function has to notice that by itself. No host starts that run again until an admin forgets its record. This
+    requires the admin role.
+
+    Other runs go ahead as usual. To keep one that is waiting from starting, pause the job first.
 
     The command shows the run and asks for confirmation. In a script, pass --yes. If there is no such run, if it has
     succeeded, or if you decline, nothing changes and the exit code is 1.
@@ -148,6 +155,8 @@ def cancel_command(
             exits.fail(_already_done(record), exits.ANSWER_IS_NO)
         hold = _operator.hold(client, name, record.token) if record.running else None
         print_stderr(describe_holder(hold) if hold else f"{describe_work(record)}: {describe_attempt(record)}")
+        if hold:
+            _warn_of_waiting_runs(client, record, hold)
         if not is_given or (reason == WHY and is_terminal(sys.stdin)):
             reason = click.prompt("Reason for cancelling it (others will see this)", err=True)
         if not yes:
@@ -156,14 +165,26 @@ def cancel_command(
             answer = client.cancel_run(name, record.key, reason=reason, owner=user_at_host(), now=not waits)
     if hold and hold.in_use and not waits:
         answer = replace(answer, confirmed=False, may_run_for=hold.ttl or math.inf)
-    _show_cancelled(name, answer, as_data=as_data or output == "json")
+    _show_cancelled(name, answer, reason, as_data=as_data or output == "json")
+
+
+def _warn_of_waiting_runs(client: LockdClient, record: RunRecord, hold: Holder) -> None:
+    """Names the first of the other runs that are waiting for this one to stop. Overlapping runs do not wait for it."""
+    behind = (each for each in client.get(record.name).waiters if not each.mode == hold.mode == SHARED)
+    key = next((each.key for each in behind if each.key not in ("", record.key)), None)
+    if key is None:
+        return
+    print_stderr(f"Run {escaped(key)} is waiting, and starts when this one has stopped.")
+    if record.every or record.schedule:
+        line = command_line("runs pause", record.name, f"--for 1h --reason {WHY}")
+        print_stderr(f"To prevent that, pause the job first:\n{line}")
 
 
 def _already_done(record: RunRecord) -> str:
     return f"{describe_work(record)} is done, so there is nothing to cancel: {describe_attempt(record)}"
 
 
-def _show_cancelled(name: str, answer: CancelAnswer, *, as_data: bool) -> None:
+def _show_cancelled(name: str, answer: CancelAnswer, reason: str, *, as_data: bool) -> None:
     record = answer.record
     if as_data:
         may_run_for = None if answer.may_run_for == math.inf else answer.may_run_for
@@ -171,11 +192,13 @@ def _show_cancelled(name: str, answer: CancelAnswer, *, as_data: bool) -> None:
         print_json(content | {"may_run_for": may_run_for})
     if record and record.succeeded:
         exits.fail(_already_done(record), exits.ANSWER_IS_NO)
-    if not (record and answer.cancelled):
+    if not (record and record.cancelled):
         exits.fail(f"the run of {escaped(name)} was forgotten meanwhile, so it can start again", exits.ANSWER_IS_NO)
     if answer.confirmed is not None:
         print_stderr(describe_stop(name, answer))
-    print_stderr(f"{describe_work(record)} is cancelled. To let it run again:\n{forget_line(record)}")
+    is_own = (record.cancelled.by, record.cancelled.reason) == (user_at_host(), reason)  # The first one is kept.
+    what = "is cancelled" if is_own else f"had already been {describe_attempt(record)}"
+    print_stderr(f"{describe_work(record)} {what}.\n{describe_repeating(record)}")
 
 
 @runs_command.command("pause", short_help="Keep all hosts from starting a scheduled job for a while.")
@@ -185,7 +208,9 @@ def _show_cancelled(name: str, answer: CancelAnswer, *, as_data: bool) -> None:
 @_output_options
 @cluster_options
 def pause_command(name: str, length: float, reason: str, output: str, as_data: bool, cluster: Cluster) -> None:
-    """Pause the scheduled job NAME. No host starts it meanwhile, and the skipped times are not made up.
+    """Pause the scheduled job NAME. No scheduler starts it meanwhile, but `lockd cron --run` does.
+
+    The skipped times of a cron schedule are not made up. A job with --every runs at its first start after the pause.
 
     An attempt that is running goes on. To stop that too, use `lockd runs cancel`. Pausing a job again replaces its
     pause. This requires the admin role. If the cluster has never seen the job, the exit code is 1.
@@ -198,14 +223,14 @@ def pause_command(name: str, length: float, reason: str, output: str, as_data: b
         raise click.UsageError("--for must be longer than 0. To end a pause, use `lockd runs resume`")
     with connected(cluster) as client:
         job = client.pause_job(name, length, reason=reason, owner=user_at_host())
-    if job is None or job.pause is None:
-        exits.fail(_not_a_job(name), exits.ANSWER_IS_NO)
-    if as_data or output == "json":
-        print_json({"job": job})
-    print_stderr(f"{escaped(name)} is {describe_pause(job.pause)}")
-    if job.last_attempt.running and not job.last_attempt.cancelled:
-        line = command_line("runs cancel", name, f"--reason {WHY}")
-        print_stderr(f"Its run {escaped(job.last_attempt.key)} goes on. To stop it:\n{line}")
+        if job is None or job.pause is None:
+            exits.fail(_not_a_job(name), exits.ANSWER_IS_NO)
+        if as_data or output == "json":
+            print_json({"job": job})
+        print_stderr(f"{escaped(name)} is {describe_pause(job.pause)}")
+        for holder in client.holders(name):
+            if holder.key and not holder.stopping:
+                print_stderr(f"Its run {escaped(holder.key)} goes on. To stop it:\n{cancel_line(holder)}")
 
 
 @runs_command.command("resume", short_help="End the pause of a scheduled job early.")
@@ -213,7 +238,7 @@ def pause_command(name: str, length: float, reason: str, output: str, as_data: b
 @_output_options
 @cluster_options
 def resume_command(name: str, output: str, as_data: bool, cluster: Cluster) -> None:
-    """End the pause of the scheduled job NAME. It next runs at its next scheduled time.
+    """End the pause of the scheduled job NAME. It next runs at its next scheduled time or, with --every, start.
 
     This requires the admin role. If the job is not paused, the exit code is 1.
 
@@ -227,7 +252,7 @@ def resume_command(name: str, output: str, as_data: bool, cluster: Cluster) -> N
         print_json({"name": name, "resumed": is_resumed})
     if not is_resumed:
         exits.fail(f"{escaped(name)} is not a paused job; {see('runs jobs')}", exits.ANSWER_IS_NO)
-    print_stderr(f"{escaped(name)} is resumed. The times that it has skipped are not made up.")
+    print_stderr(f"{escaped(name)} is resumed. Skipped times of a cron schedule are not made up.")
 
 
 def _not_a_job(name: str) -> str:
@@ -251,8 +276,10 @@ def forget_command(
 ) -> None:
     """Forget the run record of NAME and KEY. The next caller runs the work again, as attempt 1.
 
-    This requires the identity that ran the work, or the admin role. If there is no such record, or the work is running,
-    the exit code is 1.
+    This starts nothing. To run a job of `lockd cron` again, use `lockd cron FILE --run NAME` instead.
+
+    It requires the identity that ran the work, or the admin role. Only an admin can forget a cancelled run, and the
+    history says who did. If there is no such record, or the work is running, the exit code is 1.
 
     \b
     Examples:
@@ -305,7 +332,10 @@ def _forget_prefix(prefix: str, cluster: Cluster, *, as_data: bool) -> None:
     elif forgotten:
         print_stderr(f"forgot {_records(forgotten)}")
     if kept:
-        exits.fail(f"kept {_records(kept)} of work that is running, or that another identity ran", exits.ANSWER_IS_NO)
+        exits.fail(
+            f"kept {_records(kept)} of work that is running, was cancelled, or that another identity ran",
+            exits.ANSWER_IS_NO,
+        )
     if not forgotten:
         note_wildcard(prefix, "runs forget --prefix")
         exits.fail(f"no run records begin with {escaped(prefix)}; {see('runs list')}", exits.ANSWER_IS_NO)

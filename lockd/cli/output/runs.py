@@ -1,20 +1,42 @@
 """Describes scheduled jobs, and suggests commands for run records."""
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.hints import WHY, command_line
+from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import shell_word
+from lockd.run.descriptions import flags_of, in_words, state_of
 
 if TYPE_CHECKING:
     from lockd_client import Holder, PeriodicJob, RunRecord
 
 
 def state_of_job(job: PeriodicJob) -> str:
-    """Returns text such as `succeeded`, `overdue, failed` or `failed, running`."""
-    last = job.last_attempt
-    flags = {"paused": job.paused, "overdue": job.overdue, "failed": job.failed and not last.cancelled}
-    flags |= {"cancelled": last.cancelled is not None, "running": last.running}
-    return ", ".join(word for word, is_set in flags.items() if is_set) or "succeeded"
+    """Returns the state of a job and, if that adds anything, of its last attempt, as in `overdue, running`.
+
+    If an older node gives no state, this names the flags that it has set.
+    """
+    own = [in_words(job.state)] if job.state else list(flags_of(job, "paused", "overdue", "failed"))
+    last = state_of(job.last_attempt)
+    return ", ".join(own if own and last in (*own, "succeeded", "ended") else [*own, last])
+
+
+def note_missing_states(found: Iterable[RunRecord | PeriodicJob]) -> None:
+    if any(each.state is None for each in found):
+        print_stderr(
+            "lockd: note: the node is older than 0.21, so STATE does not tell failed, cancelled and skipped runs "
+            "apart. REASON does."
+        )
+
+
+def describe_repeating(record: RunRecord) -> str:
+    """Says how to run cancelled work again. `lockd cron` never comes back to a time that it is done with."""
+    forget = f"an admin forgets the run, and its command is started again:\n{forget_line(record)}"
+    if not record.schedule:
+        return f"To run it again, {forget}"
+    by_cron = f"{command_line('cron')} CRONTAB --run {shell_word(record.name)}"
+    return f"To run it again under lockd cron:\n{by_cron}\nUnder another scheduler, {forget}"
 
 
 def forget_line(record: RunRecord) -> str:
