@@ -2,18 +2,22 @@
 
 import base64
 import re
+import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
 from playwright.sync_api import Page, expect
 
 from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, fill, lose_response, press, row
+from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.usefixtures("client")
 
 DAY_MS = 86_400_000
 JOB = "ops/report"
+DAILY: dict[str, Any] = {"schedule": "@daily", "dueInMs": DAY_MS}
 WORKER = base64.b64encode(b"j" * 16).decode()
 
 
@@ -174,3 +178,86 @@ def test_resumption_that_is_submitted_again_keeps_a_later_pause(page: Page, node
     fill(page, {"Your name": "ann"})
     submit_twice(page, "periodic-jobs/resume", "Resume", lambda: client.pause_job(JOB, 3600, reason="another disk"))
     assert client.periodic_jobs(JOB)[0].paused
+
+
+def wait_in_line(node: Nodes, client: Any, pool: ThreadPoolExecutor, key: str, **fields: Any) -> None:
+    pool.submit(start, node, key, waitMs=int(1000 * TIMEOUT_S), **fields)
+    eventually(lambda: client.get(JOB).waiters_count)
+
+
+def test_dialog_that_cancels_a_run_warns_that_a_later_one_is_waiting(page: Page, node: Nodes, client: Any):
+    start(node, "04:00", **DAILY)
+    with ThreadPoolExecutor(1) as pool:
+        wait_in_line(node, client, pool, "05:00", **DAILY)
+        page.goto(f"/ui/lock?name={JOB}")
+        page.locator("#job").get_by_role("button", name="Cancel the run…").click()
+        expect(page.get_by_role("dialog")).to_contain_text(
+            "Run 05:00 is waiting, and starts when this one has stopped. To prevent that, pause the job first."
+        )
+        client.pause_job(JOB, 3600, reason="it hangs")
+
+
+def test_pages_that_leave_out_a_standby_say_so_and_its_wait_can_be_opened(page: Page, node: Nodes, client: Any):
+    token = start(node, "04:00", **DAILY)["token"]
+    with ThreadPoolExecutor(1) as pool:
+        wait_in_line(node, client, pool, "04:00", owner="cron@web2", **DAILY)
+        for path in "", f"report?prefix={JOB}", f"timeline?name={JOB}":
+            page.goto(f"/ui/{path}")
+            expect(page.locator("#standbys")).to_contain_text(re.compile(r"leaves out \d+ waits? of standby hosts"))
+        node.post("unlock", token=token, succeeded=True)
+    page.goto(f"/ui/lock?name={JOB}")
+    page.locator("#history tr", has_text="cron@web2").first.get_by_role("link").click()
+    expect(page.locator("#blockers")).to_contain_text("cron@web1")
+
+
+def test_card_keeps_the_overlapping_run_that_was_not_cancelled(page: Page, node: Nodes, client: Any):
+    for key in "123":
+        start(node, key, overlap=True, **DAILY)
+    page.goto(f"/ui/lock?name={JOB}")
+    card = page.get_by_role("region", name="Scheduled job")
+    expect(card.get_by_role("button", name="Cancel")).to_have_text([f"Cancel run {key}…" for key in "123"])
+    for key in "23":
+        client.cancel_run(JOB, key, reason="it hangs")
+    expect(card.get_by_role("button", name="Cancel")).to_have_text(["Cancel the run…"])
+    expect(card).to_contain_text("Run 1 has been running")
+    expect(card.get_by_role("button", name="Remove the job…")).to_have_count(0)
+
+
+def test_failed_run_of_a_paused_job_stays_failed_and_is_not_promised_to_run(page: Page, node: Nodes, client: Any):
+    node.post("unlock", token=start(node, "04:00", **DAILY)["token"])
+    until = client.pause_job(JOB, 366 * DAY_MS / 1000, reason="disk swap").pause.until
+    with_year = re.compile(rf"paused until \w+ \d+, {time.localtime(until).tm_year}")
+    page.goto(f"/ui/lock?name={JOB}")
+    expect(page.locator("#failure")).to_contain_text("No host tries again while the job is paused.")
+    start(node, "04:00", **DAILY)
+    page.reload()
+    expect(page.locator("#runs tr")).to_contain_text("04:00failedretry skipped, paused by")
+    expect(page.locator("#job")).to_contain_text(with_year)
+
+    press(page, "Change the pause…")
+    expect(page.get_by_role("dialog")).to_contain_text(with_year)
+    press(page, "Cancel")
+    page.locator("#failure").get_by_role("button", name="Allow to run again…").click()
+    expect(page.get_by_role("dialog")).to_contain_text("callers are still skipped")
+    press(page, "Allow")
+    expect(page.locator("#failure")).to_contain_text(re.compile("may run again.*callers are still skipped"))
+
+
+def test_second_admin_to_cancel_a_run_learns_of_the_first(page: Page, node: Nodes, client: Any):
+    start(node, "v1")
+    page.goto(f"/ui/lock?name={JOB}")
+    page.locator("#todo").get_by_role("button", name="Cancel the run…").click()
+    client.cancel_run(JOB, "v1", reason="wrong input", owner="bo")
+    fill(page, {"Reason": "it hangs", "Your name": "ann"})
+    press(page, "Stop the run")
+    expect(page.locator("#notices")).to_contain_text("Run v1 had already been cancelled by bo: wrong input.")
+
+
+def test_run_is_not_forgotten_if_it_was_cancelled_while_the_dialog_was_open(page: Page, node: Nodes, client: Any):
+    node.post("unlock", token=start(node, "v1")["token"])
+    page.goto(f"/ui/lock?name={JOB}")
+    page.locator("#failure").get_by_role("button", name="Allow to run again…").click()
+    client.cancel_run(JOB, "v1", reason="wrong input")
+    press(page, "Allow")
+    expect(page.locator("#notices")).to_contain_text("Nothing was changed.")
+    assert client.run_record(JOB, "v1").state == "cancelled"

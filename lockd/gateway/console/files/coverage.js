@@ -1,4 +1,4 @@
-// Says what the history of a period lacks, and when the cluster had no leader.
+// Says what the history of a period lacks, what its figures leave out, and when the cluster had no leader.
 
 import { byId, h, put } from "./dom.js";
 import { briefMoment, count, fromUntil, plural, preciseDuration } from "./times.js";
@@ -53,13 +53,21 @@ function outageLine(outage) {
   return h("li", {}, h("strong", {}, what), when);
 }
 
-/** Shows or hides the page's notes about missing history and outages. */
+/** Shows or hides the page's notes about missing history, standby hosts and outages. */
 export function showCoverage(coverage) {
   const [gaps, isUnknown] = [gapsIn(coverage), unknownIn(coverage).length > 0];
   byId("coverage").hidden = !gaps;
   byId("coverage").className = isUnknown ? "note" : "hint small";
   put(byId("coverage"), isUnknown && h("strong", {}, "The history of this period is incomplete. "), gaps);
+  showStandbys(coverage);
   showOutages(coverage);
+}
+
+function showStandbys({ standbyWaits }) {
+  const waits = `${plural(standbyWaits, "wait", "waits")} of standby hosts`;
+  byId("standbys").hidden = !Number(standbyWaits);
+  byId("standbys").textContent =
+    `The history on this page leaves out ${waits}. They only stand by while another host runs the same scheduled job.`;
 }
 
 function showOutages(coverage) {

@@ -55,6 +55,7 @@ function replacement(entry, token, other, direction) {
 
 const INTERVENTIONS = {
   EVENT_CANCELLED: ({ key }) => ["cancelled run ", said(key)],
+  EVENT_UNCANCELLED: ({ key }) => ["undid the cancellation of run ", said(key)],
   EVENT_PAUSED: ({ pauseMs }) => `paused the job for ${duration(pauseMs)}`,
   EVENT_RESUMED: () => "resumed the job",
 };

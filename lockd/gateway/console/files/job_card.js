@@ -4,30 +4,32 @@ import { badge } from "./badges.js";
 import { buttonRow, facts, h, hint, said } from "./dom.js";
 import { button, may, node } from "./frame.js";
 import { lastSuccess, nextDue, scheduleOf } from "./job_list.js";
-import { RUNS_AGAIN, againButton, cancelButton, mayForget, pause, remove, resume } from "./run_actions.js";
-import { attemptsUsed, byWhom, canCancel, isUsedUp, runner, whyFailed } from "./runs.js";
+import { againButton, cancelButton, mayForget, pause, remove, resume, underCron, whenItRunsAgain } from "./run_actions.js";
+import { attemptsUsed, byWhom, canCancel, hasFailed, isUsedUp, runner, stateOf, whyFailed } from "./runs.js";
 import { briefMoment, count, duration, plural, zonedMoment } from "./times.js";
 
 const headline = (...text) => h("p", {}, h("strong", {}, text));
 const withNote = ([text, note]) => [text, note && h("span", { class: "faint" }, ` (${note})`)];
 
-export function jobCard(job, done) {
-  const run = job.lastAttempt;
+/** Returns the card of a job. `running` has its runs that hold the lock. */
+export function jobCard(job, running, done) {
   const rows = [
     ["Schedule", scheduleOf(job)],
     ["Next due", !job.paused && withNote(nextDue(job))],
     ["Last success", withNote(lastSuccess(job))],
   ];
+  const label = (run) => (running.length > 1 ? ["Cancel run ", said(run.key), "…"] : undefined);
+  const mayRemove = mayForget(job.lastAttempt) && !running.length && !job.paused;
   return [
     state(job),
-    run.held && !run.succeeded && h("p", {}, progress(run)),
-    job.overdue && hint(advice(run)),
+    running.filter((run) => !run.succeeded).map((run) => h("p", {}, progress(run))),
+    job.overdue && hint(advice(job, running)),
     h("dl", {}, facts(rows)),
     buttonRow(
-      run.held && canCancel(run) && cancelButton(run, done),
+      ...running.filter(canCancel).map((run) => cancelButton(run, done, label(run))),
       may("ADMIN") && job.paused && button("Resume…", () => resume(job, done), "main"),
-      may("ADMIN") && button(job.paused ? "Change the pause…" : "Pause…", () => pause(job, done)),
-      mayForget(run) && !run.held && !job.paused && button("Remove the job…", () => remove(job, done)),
+      may("ADMIN") && button(job.paused ? "Change the pause…" : "Pause…", () => pause(job, running, done)),
+      mayRemove && button("Remove the job…", () => remove(job, done)),
     ),
   ];
 }
@@ -40,7 +42,7 @@ function state(job) {
     ];
   }
   if (job.overdue) return headline(`This job has been overdue since ${zonedMoment(job.overdueUnixMs)}.`);
-  return headline("This is a scheduled job.");
+  return headline(stateOf(job) === "not yet run" ? "This scheduled job has not run yet." : "This is a scheduled job.");
 }
 
 function progress(run) {
@@ -49,33 +51,42 @@ function progress(run) {
   return [subject, " has been running on ", runner(run), ` for ${duration(node.unixMs - run.beganUnixMs)}.`];
 }
 
-function advice(run) {
-  if (run.held) return canCancel(run) && "If it hangs, cancel it. After a break, another host would start it again.";
-  if (!run.succeeded) return "It stays overdue until a run succeeds.";
-  return "No host has started it since its last success. Check its scheduler, or remove the job if it is retired.";
+function advice({ lastAttempt }, running) {
+  if (running.length) {
+    const hung = "If it hangs, pause the job and then cancel the run. After a break, another host would start it again.";
+    return running.some(canCancel) && hung;
+  }
+  if (hasFailed(lastAttempt)) return "It stays overdue until a run succeeds.";
+  const what = lastAttempt.succeeded ? "No host has started it since its last success." : "It has never been started.";
+  return `${what} Check its scheduler, or remove the job if it is retired.`;
 }
 
-export function failureCard(run, done) {
+/** Returns the card of a run that did not succeed. `job` is its scheduled job, if it has one. */
+export function failureCard(run, job, done) {
   const when = briefMoment(Number(run.endedUnixMs) || run.beganUnixMs, true);
-  const why = whyFailed(run) ? `: ${whyFailed(run)}` : "";
+  const titles = {
+    cancelled: () => ["The last run was cancelled ", byWhom(run.cancelled)],
+    skipped: () => "The last run was skipped during a pause.",
+    failed: () => `The last run failed${whyFailed(run) ? `: ${whyFailed(run)}` : ""}.`,
+  };
   return [
-    headline(run.cancelled ? ["The last run was cancelled ", byWhom(run.cancelled)] : `The last run failed${why}.`),
+    headline(titles[stateOf(run)]()),
     h("p", {}, "Run ", said(run.key), `, attempt ${count(run.attempts)}, by `, runner(run), `, ended on ${when}.`),
-    run.isForgotten
-      ? h("p", {}, badge("may run again"), " ", RUNS_AGAIN)
-      : [
-          hint(outlook(run), " ", h("code", {}, "lockd runs forget"), " starts the attempts afresh."),
-          buttonRow(againButton(run, done, run.cancelled ? "" : "main"), canCancel(run) && cancelButton(run, done)),
-        ],
-  ];
+    run.isForgotten ? h("p", {}, badge("may run again"), " ", whenItRunsAgain(job)) : hint(outlook(run, job)),
+    run.schedule && hint(underCron(run)),
+    !run.isForgotten &&
+      buttonRow(againButton(run, done, run.cancelled ? "" : "main"), canCancel(run) && cancelButton(run, done)),
+  ].filter(Boolean);
 }
 
-function outlook(run) {
+function outlook(run, job) {
   const never = "this run is not attempted again unless you allow it.";
-  if (run.cancelled) return `A cancellation is final, so ${never}`;
-  if (run.paused) return `Its retry was skipped during a pause, so ${never}`;
-  if (run.isFinal) return `The failure is final, so ${never}`;
+  const isSkippedForGood = run.paused && !Number(run.periodMs);
+  if (run.cancelled) return "A cancellation is final, so this run is not attempted again unless an admin allows it.";
+  if (isSkippedForGood) return `${stateOf(run) === "failed" ? "A pause skipped its retry" : "It fell in a pause"}, so ${never}`;
+  if (run.isFinal && !run.paused) return `The failure is final, so ${never}`;
   if (isUsedUp(run)) return `Its attempts are used up, so ${never}`;
+  if (job?.paused) return "No host tries again while the job is paused.";
   if (!(run.maxAttempts > 0)) return "The next caller with this key tries again.";
   return `The next caller tries again. The run has ${plural(run.maxAttempts - attemptsUsed(run), "attempt", "attempts")} left.`;
 }

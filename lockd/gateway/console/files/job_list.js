@@ -1,11 +1,10 @@
 // The list of scheduled jobs. The overview's search shows its first rows, and the Jobs page all of them.
 
 import { ask } from "./api.js";
-import { badge } from "./badges.js";
 import { cell, h, said, tableRow } from "./dom.js";
 import { node } from "./frame.js";
 import { lockLink } from "./links.js";
-import { byWhom, failureNote, hasFailed, recordOf, runBadge, runner, stateOf } from "./runs.js";
+import { byWhom, failureNote, hasFailed, recordOf, runner, stateBadge, stateOf } from "./runs.js";
 import { briefMoment, count, duration, zonedMoment } from "./times.js";
 
 const JOBS_PER_CALL = 1000;
@@ -48,16 +47,20 @@ export async function markForgotten(jobs, signal) {
 
 const note = (...text) => h("small", {}, text);
 
-function status({ overdue, overdueUnixMs, failed, paused, pause, lastAttempt }) {
-  if (paused) return [badge("paused"), note(`until ${zonedMoment(pause.untilUnixMs)}`), note(byWhom(pause))];
-  if (overdue) return [badge("overdue"), note(`since ${briefMoment(overdueUnixMs)}`), failureNote(lastAttempt)];
-  const isRetry = failed && stateOf(lastAttempt) === "running";
-  return [runBadge(lastAttempt), isRetry ? note("after a failure") : failureNote(lastAttempt)];
+function status(job) {
+  const { overdueUnixMs, pause, lastAttempt } = job;
+  const notes = {
+    paused: () => [note(`until ${zonedMoment(pause.untilUnixMs)}`), note(byWhom(pause))],
+    overdue: () => [note(`since ${briefMoment(overdueUnixMs)}`), failureNote(lastAttempt)],
+    failed: () => (stateOf(lastAttempt) === "running" ? note("running again") : failureNote(lastAttempt)),
+  };
+  return [stateBadge(job), notes[stateOf(job)]?.() ?? failureNote(lastAttempt)];
 }
 
-const VERBS = { running: "is running", stopping: "is stopping", cancelled: "was cancelled", skipped: "failed" };
+const VERBS = { running: "is running", stopping: "is stopping", cancelled: "was cancelled", unknown: "began" };
 
 function attempt(run) {
+  if (stateOf(run) === "not yet run") return "none yet";
   const when = !run.succeeded && `, ${briefMoment(run.beganUnixMs)}`;
   return [runner(run), note(`attempt ${count(run.attempts)} ${VERBS[stateOf(run)] ?? stateOf(run)}`, when)];
 }

@@ -5,6 +5,7 @@ import { byId, h, put } from "./dom.js";
 import { pager, searchForm } from "./forms.js";
 import { live } from "./frame.js";
 import { jobRow, loadJobs, markForgotten } from "./job_list.js";
+import { stateOf } from "./runs.js";
 import { count, plural } from "./times.js";
 
 const ROWS = 50;
@@ -26,6 +27,7 @@ function show({ jobs, isCut, prefix, rows }) {
   const overdue = jobs.filter((job) => job.overdue).length;
   const failed = jobs.filter((job) => job.failed).length;
   const paused = jobs.filter((job) => job.paused).length;
+  const unstarted = jobs.filter((job) => stateOf(job) === "not yet run").length;
   put(
     byId("summary"),
     jobs.length > 0 && [
@@ -33,6 +35,7 @@ function show({ jobs, isCut, prefix, rows }) {
       tally(overdue, "overdue"),
       tally(failed, "failed"),
       paused > 0 && tally(paused, "paused"),
+      unstarted > 0 && tally(unstarted, "not yet run"),
     ],
   );
   put(byId("cut"), isCut && `Only ${count(jobs.length)} of the jobs are listed and counted. Type a prefix to see others.`);

@@ -12,7 +12,7 @@ import { recorded, showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
 import { isFreeze, modeOf, nameOf, slotRanges } from "./modes.js";
 import { cancelButton } from "./run_actions.js";
-import { showRuns, shownJob } from "./run_records.js";
+import { runsOnCard, showRuns } from "./run_records.js";
 import { semaphoreOf, slotMap } from "./slots.js";
 import { actor } from "./spans.js";
 import { clock, count, duration, plural, wallMoment } from "./times.js";
@@ -238,7 +238,7 @@ function buttons(holder) {
   // A run that may overlap also holds NAME@KEY, but its record is under NAME. The job's card has a button of its own.
   const isOverlap = holder.names > 1 && holder.name.endsWith(`@${holder.key}`);
   const run = { ...holder, name: isOverlap ? holder.name.slice(0, -holder.key.length - 1) : holder.name, held: true };
-  const hasCancel = holder.key && holder.token !== shownJob?.lastAttempt.token;
+  const hasCancel = holder.key && !runsOnCard.some((each) => each.token === holder.token);
   return buttonRow(
     hasCancel && cancelButton(run, () => [reload, reloadRuns].forEach((each) => each())),
     may("LOCK") && !holder.asked && button("Ask to release…", () => askFor(holder, reload)),

@@ -13,7 +13,7 @@ import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
 import { periodPicker } from "./period.js";
-import { byWhom, stateOf, whyFailed } from "./runs.js";
+import { byWhom, stateBadge, stateOf, whyFailed } from "./runs.js";
 import { timelineOf, timelineOfRefusals } from "./spans.js";
 import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
 
@@ -72,12 +72,18 @@ function showAttention({ overdue, failed, examples }) {
   byId("attention-more").textContent = isCut ? `Only ${examples.length} are shown. See all jobs` : "See all jobs";
 }
 
-function attentionLine({ name, overdue, overdueUnixMs, failed, paused, lastAttempt }) {
-  const running = `running${failed ? " again" : ""} for ${duration(node.unixMs - lastAttempt.beganUnixMs)}`;
-  const why = lastAttempt.cancelled ? ["cancelled ", byWhom(lastAttempt.cancelled)] : failed && whyFailed(lastAttempt);
+function attentionLine(job) {
+  const { name, overdue, overdueUnixMs, failed, lastAttempt } = job;
+  const what = {
+    "not yet run": () => "not yet run",
+    running: () => `running${failed ? " again" : ""} for ${duration(node.unixMs - lastAttempt.beganUnixMs)}`,
+    stopping: () => ["cancelled ", byWhom(lastAttempt.cancelled)],
+    cancelled: () => ["cancelled ", byWhom(lastAttempt.cancelled)],
+    failed: () => whyFailed(lastAttempt) ?? "failed",
+  };
   const when = overdue ? `since ${briefMoment(overdueUnixMs)}` : briefMoment(lastAttempt.beganUnixMs);
-  const details = [when, stateOf(lastAttempt) === "running" ? running : why, paused && "paused"].filter(Boolean);
-  return line(name, lockLink(name), joined(details, " · "), badge(overdue ? "overdue" : "failed"));
+  const details = [when, what[stateOf(lastAttempt)]?.()].filter(Boolean);
+  return line(name, lockLink(name), joined(details, " · "), stateBadge(job));
 }
 
 /** Searches the jobs by name. Unlike the search of locks, this needs a leader, so an error is shown in its place. */
@@ -141,7 +147,8 @@ function showPast({ report, problem }) {
   byId("report").textContent = isCut ? `Full report of ${count(report.totals.blockingOwners)} holders` : "Full report";
   const isKnown = hasAllWaits(report.coverage);
   const lines = [...report.holders.map(delayLine), ...report.refusals.slice(0, 1).map(refusalLine)];
-  const none = isKnown ? "No holder made anyone wait in this period." : "Not known: the history is incomplete.";
+  const except = Number(report.coverage.standbyWaits) ? ", apart from standby hosts" : "";
+  const none = isKnown ? `No holder made anyone wait in this period${except}.` : "Not known: the history is incomplete.";
   put(byId("delays"), lines.length ? lines : quiet(none));
   const failures = [
     [!unknownIn(report.coverage).length, report.totals.refused, "attempt turned away", "attempts turned away"],

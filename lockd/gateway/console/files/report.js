@@ -37,6 +37,8 @@ function show(report) {
   put(byId("totals"), tiles(totals, coverage));
   const isKnown = !unknownIn(coverage).length && !coverage.outages.length;
   byId("none").hidden = !isKnown || ["waits", "refused", "expiries", "breaks"].some((name) => Number(totals[name]));
+  const subject = Number(coverage.standbyWaits) ? "Apart from standby hosts, no request" : "No request";
+  byId("none").textContent = `${subject} waited or was turned away in this period, and no lock expired or was broken.`;
   table("holders", report.holders, totals.blockingOwners, holderRow);
   table("refusals", report.refusals, totals.refusalGroups, refusalRow);
   table("names", report.names, totals.contendedNames, (row, top) => contentionRow(row, top, nameLink));

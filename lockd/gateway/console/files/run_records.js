@@ -1,28 +1,35 @@
 // The runs of a lock: its scheduled job, its latest failure, which work has succeeded, and who did it.
 
-import { Problem, ask } from "./api.js";
+import { Problem, ask, get } from "./api.js";
 import { actionsCell, byId, cell, h, put, said, showItems } from "./dom.js";
 import { inWords, pager } from "./forms.js";
 import { live } from "./frame.js";
 import { failureCard, jobCard } from "./job_card.js";
 import { againButton, cancelButton } from "./run_actions.js";
-import { attemptsUsed, canCancel, failureNote, hasFailed, recordOf, runBadge, runner } from "./runs.js";
+import { canCancel, failureNote, hasFailed, jobOf, recordOf, runner, stateBadge, stateOf } from "./runs.js";
 import { briefMoment, clock, count, duration, preciseDuration } from "./times.js";
 
 const ROWS = 10;
 const EVERY_MS = 10_000;
 
-/** The job of the page's lock, as it was last shown. It is undefined if the lock has none. */
-export let shownJob;
+/** The runs that the job's card last showed as holding the lock. */
+export let runsOnCard = [];
 
-/** Returns the job of a name, and its last attempt if that has failed. That of a job outlasts its record. */
+/** Returns the job of a name, its runs that hold the lock, and its last attempt if that has failed. */
 async function loadLatest(name, signal) {
-  const { jobs } = await ask("GET", "periodic-jobs", { query: { prefix: name, limit: 1 }, signal });
-  const job = jobs.find((each) => each.name === name);
+  const job = await jobOf(name, signal);
   const last = job?.lastAttempt ?? (await ask("GET", "runs", { query: { name, limit: 1 }, signal })).runs[0];
-  if (!last || !hasFailed(last)) return { job };
-  const record = await recordOf(last, signal);
-  return { job, failure: record?.token === last.token ? record : { ...last, isForgotten: !record } };
+  const running = job ? await loadRunning(job, signal) : [];
+  if (!last || !hasFailed(last)) return { job, running };
+  const record = await recordOf(last, signal); // The last attempt of a job outlasts its record.
+  return { job, running, failure: record?.token === last.token ? record : { ...last, isForgotten: !record } };
+}
+
+/** Returns the oldest runs of a job that hold its lock. If they overlap, the last attempt need not be among them. */
+async function loadRunning({ name, lastAttempt }, signal) {
+  const others = (await get(name, ROWS)).holders.filter(({ key, tree }) => key && !tree && key !== lastAttempt.key);
+  const records = await Promise.all(others.map((holder) => recordOf(holder, signal)));
+  return [...records, lastAttempt].filter((run) => run?.held);
 }
 
 /** Keeps the page's job, its failure and its table of run records up to date, and returns a function that reloads them. */
@@ -40,14 +47,14 @@ export function showRuns(name) {
     }
   }
 
-  function show({ runs, next, job, failure, error }) {
-    shownJob = job;
+  function show({ runs, next, job, running = [], failure, error }) {
+    runsOnCard = running;
     byId("job").hidden = !job;
     byId("job").classList.toggle("attention", Boolean(job?.overdue || job?.paused));
     byId("job").classList.toggle("paused", Boolean(job?.paused));
-    put(byId("job"), job && jobCard(job, reload));
+    put(byId("job"), job && jobCard(job, running, reload));
     byId("failure").hidden = !failure;
-    put(byId("failure"), failure && failureCard(failure, reload));
+    put(byId("failure"), failure && failureCard(failure, job, reload));
     byId("runs-part").hidden = !runs.length && !error && !pages.cursor();
     byId("runs-error").textContent = error ? `The run records are not available. ${error}` : "";
     const lines = runs.map((run) => line(run, reload));
@@ -60,12 +67,12 @@ export function showRuns(name) {
 }
 
 function line(run, done) {
-  const hasRun = !run.paused || attemptsUsed(run) > 0;
+  const hasRun = stateOf(run) !== "skipped";
   return h(
     "tr",
     { key: run.key },
     h("th", { scope: "row", class: "name" }, said(run.key)),
-    cell("Status", [runBadge(run), failureNote(run)]),
+    cell("Status", [stateBadge(run), failureNote(run)]),
     cell("Ran on", hasRun && runner(run)),
     cell("Attempts", count(hasRun ? run.attempts : 0)),
     cell("Start", briefMoment(run.beganUnixMs, true)),

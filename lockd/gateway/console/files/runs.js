@@ -5,14 +5,10 @@ import { badge } from "./badges.js";
 import { h, said } from "./dom.js";
 import { actor } from "./spans.js";
 
-/** Returns the state of a run in one word. */
-export function stateOf({ succeeded, held, cancelled, paused }) {
-  if (succeeded) return "succeeded";
-  if (cancelled) return held ? "stopping" : "cancelled";
-  return held ? "running" : paused ? "skipped" : "failed";
-}
+/** Returns the state that the node gives a run or a job, in words. An older node behind a load balancer gives none. */
+export const stateOf = ({ state }) => state?.replace(/^[A-Z]+_/, "").replaceAll("_", " ").toLowerCase() ?? "unknown";
 
-export const runBadge = (run) => badge(stateOf(run));
+export const stateBadge = (runOrJob) => badge(stateOf(runOrJob));
 
 const WHY_NOT_STARTED = { 127: "command missing", 64: "redirection refused" };
 const FAILURES = {
@@ -35,7 +31,9 @@ export const byWhom = (intervention) => ["by ", actor(intervention), ": ", said(
 /** Says why a run has not succeeded, or returns undefined. */
 export function whyUnfinished(run) {
   if (run.cancelled) return byWhom(run.cancelled);
-  return run.paused ? ["paused ", byWhom(run.paused)] : whyFailed(run);
+  if (!run.paused) return whyFailed(run);
+  const failure = stateOf(run) === "failed" && [whyFailed(run) && `${whyFailed(run)}; `, "retry skipped, "];
+  return [failure, "paused ", byWhom(run.paused)];
 }
 
 export const failureNote = (run) => whyUnfinished(run) && h("small", {}, whyUnfinished(run));
@@ -46,8 +44,14 @@ export const runner = (run) => said(run.owner || run.identity || "someone");
 export const recordOf = async ({ name, key }, signal) =>
   (await ask("GET", "runs", { query: { name, key }, signal })).runs[0];
 
+/** Returns the scheduled job with this name, or undefined if there is none. */
+export async function jobOf(name, signal) {
+  const { jobs } = await ask("GET", "periodic-jobs", { query: { prefix: name, limit: 1 }, signal });
+  return jobs.find((each) => each.name === name);
+}
+
 /** Returns whether a run is over without a success: it has failed, or was cancelled or skipped. */
-export const hasFailed = (run) => !run.succeeded && !run.held;
+export const hasFailed = (run) => ["failed", "cancelled", "skipped"].includes(stateOf(run));
 
 /** Returns how many attempts at a run count. One that did not start does not. */
 export const attemptsUsed = ({ attempts, failure }) => attempts - (failure === "FAILURE_NOT_STARTED");
@@ -56,4 +60,5 @@ export const attemptsUsed = ({ attempts, failure }) => attempts - (failure === "
 export const isUsedUp = (run) => run.maxAttempts > 0 && attemptsUsed(run) >= run.maxAttempts;
 
 /** Returns whether a run is going on, or would be attempted again. */
-export const canCancel = (run) => !run.succeeded && !run.cancelled && (run.held || !(run.isFinal || isUsedUp(run)));
+export const canCancel = (run) =>
+  stateOf(run) === "running" || (stateOf(run) === "failed" && !run.isFinal && !isUsedUp(run));

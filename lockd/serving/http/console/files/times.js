@@ -45,16 +45,23 @@ export function preciseDuration(ms) {
 }
 
 const DAY = new Intl.DateTimeFormat(undefined, { month: "short", day: "numeric" });
+const DATE = new Intl.DateTimeFormat(undefined, { year: "numeric", month: "short", day: "numeric" });
 const MINUTE = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit", hourCycle: "h23" });
 const SECOND = new Intl.DateTimeFormat(undefined, { timeStyle: "medium", hourCycle: "h23" });
 
 export const day = (unixMs) => DAY.format(Number(unixMs));
 
+/** Formats a day, with its year unless that is the present one. */
+function date(unixMs) {
+  const moment = new Date(Number(unixMs));
+  return (moment.getFullYear() === new Date().getFullYear() ? DAY : DATE).format(moment);
+}
+
 /** Formats the time of day on a 24-hour clock. */
 export const timeOfDay = (unixMs, withSeconds = false) => (withSeconds ? SECOND : MINUTE).format(Number(unixMs));
 
 /** Formats a Unix time briefly, such as "Dec 26, 03:00". */
-export const briefMoment = (unixMs, withSeconds) => `${day(unixMs)}, ${timeOfDay(unixMs, withSeconds)}`;
+export const briefMoment = (unixMs, withSeconds) => `${date(unixMs)}, ${timeOfDay(unixMs, withSeconds)}`;
 
 const ZONE = new Intl.DateTimeFormat(undefined, { timeZoneName: "short" });
 
@@ -66,7 +73,7 @@ export function zonedMoment(unixMs) {
 
 /** Formats a period, and names the day only once if it begins and ends on the same one. */
 export function fromUntil(from, until, withSeconds = until - from < 600_000) {
-  const end = day(from) === day(until) ? timeOfDay(until, withSeconds) : briefMoment(until, withSeconds);
+  const end = date(from) === date(until) ? timeOfDay(until, withSeconds) : briefMoment(until, withSeconds);
   return `${briefMoment(from, withSeconds)} to ${end}`;
 }
 
