@@ -280,9 +280,9 @@ groups:
           summary: "The scheduled job {{ $labels.name }} has been overdue for {{ $value | humanizeDuration }}"
           runbook: docs/alerts.md#lockdperiodicjoboverdue
           description: >-
-            The job fails, hangs or is no longer started. Use lockd explain NAME to see its holder and its last
-            attempts. Stop a hung run with lockd runs cancel NAME, because after lockd break another host would start
-            it again. If the job was retired, remove it with lockd runs forget NAME --job.
+            The job fails, hangs or is not being started. Use lockd explain NAME to see its holder and its last
+            attempts. If it hangs, use lockd runs pause and then lockd runs cancel, because after lockd break another
+            host would start it again. If it was retired or renamed, remove it with lockd runs forget NAME --job.
 
       - alert: LockdRunRecordsNearlyFull
         expr: >-
