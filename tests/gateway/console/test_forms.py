@@ -296,7 +296,7 @@ def test_allowing_a_run_again_keeps_a_success_that_came_later(
     page.locator("#failure").get_by_role("button", name="Allow to run again…").click()
     attempt(node, job, "tuesday", succeeded=True)
     press(page, "Allow")
-    expect_notice(page, "has been attempted again in the meantime. Nothing was changed.")
+    expect_notice(page, "has been attempted again or cancelled in the meantime. Nothing was changed.")
     expect(page.locator("#failure")).to_be_hidden()
     assert client.forget_run(job, "tuesday")
 
@@ -305,7 +305,7 @@ def test_job_with_a_period_is_next_due_at_a_time_whose_zone_is_named(chromium: B
     year = datetime.now(UTC).year + 1
     with looking(chromium, node.url(), timezone_id="Asia/Tokyo", locale="en-US") as page:
         for key, period_ms, due in (
-            (f"{year}-03-29T10:00Z/1h", DAY_MS // 24, r"^Mar 29, 20:00\sGMT\+9in "),
+            (f"{year}-03-29T10:00Z/1h", DAY_MS // 24, r"^Mar 29, \d{4}, 20:00\sGMT\+9in "),
             (f"{year}-03-29/1d", DAY_MS, r"^by \w+ \d+, \d\d:\d\d\sGMT\+9in (23\sh|1\sd)"),  # Its key has no zone.
         ):
             attempt(node, job, key, period_ms, succeeded=True)

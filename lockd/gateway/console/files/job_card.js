@@ -64,6 +64,7 @@ function advice({ lastAttempt }, running) {
 /** Returns the card of a run that did not succeed. `job` is its scheduled job, if it has one. */
 export function failureCard(run, job, done) {
   const when = briefMoment(Number(run.endedUnixMs) || run.beganUnixMs, true);
+  const afresh = !run.schedule && [" ", h("code", {}, "lockd runs forget"), " starts the attempts afresh."];
   const titles = {
     cancelled: () => ["The last run was cancelled ", byWhom(run.cancelled)],
     skipped: () => "The last run was skipped during a pause.",
@@ -72,7 +73,7 @@ export function failureCard(run, job, done) {
   return [
     headline(titles[stateOf(run)]()),
     h("p", {}, "Run ", said(run.key), `, attempt ${count(run.attempts)}, by `, runner(run), `, ended on ${when}.`),
-    run.isForgotten ? h("p", {}, badge("may run again"), " ", whenItRunsAgain(job)) : hint(outlook(run, job)),
+    run.isForgotten ? h("p", {}, badge("may run again"), " ", whenItRunsAgain(job)) : hint(outlook(run, job), afresh),
     run.schedule && hint(underCron(run)),
     !run.isForgotten &&
       buttonRow(againButton(run, done, run.cancelled ? "" : "main"), canCancel(run) && cancelButton(run, done)),
