@@ -51,6 +51,7 @@ def test_cancel_waits_for_the_holder_and_later_callers_learn_who_cancelled_and_w
         lockd_client.run_once("index", key="v1", retry=False)(lambda: pytest.fail("it ran"))()
     assert "cancelled by " in cli("history index").stdout
     assert cli("runs forget index v1").exit_code == 0
+    assert re.search(r"cancellation undone by \S+@", cli("history index").stdout)
     assert lockd_client.run_once("index", key="v1")(lambda: "ran")() == "ran"
 
 
@@ -192,3 +193,13 @@ def test_report_says_that_it_leaves_out_a_standby_host(cli, lockd_client):
         report = cli("report").stdout
         lockd_client.cancel_run("job", reason="the test is over")
     assert "This leaves out 1 wait of hosts that only stood by" in report
+
+
+def test_job_that_has_not_run_is_listed_so_and_needs_attention_only_once_it_is_overdue(cli, lockd_server, lockd_client):
+    job = pb.JobDeclaration(name="job", schedule="@hourly", due_in_ms=60_000, due_unix_ms=2**41, gap_ms=3_600_000)
+    lockd_client._transport.ask(Call(methods.DECLARE_JOBS, pb.DeclareJobsRequest(jobs=[job])))
+    assert re.search(r"job +@hourly +not yet run +0 +never", cli("runs jobs").stdout)
+    assert "Its job has not run yet." in cli("explain job").stdout
+    assert "need attention" not in cli("doctor").stdout
+    lockd_server.advance(3600)
+    assert "need attention: job (overdue, not yet run)" in cli("doctor").stdout

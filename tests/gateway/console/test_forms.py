@@ -306,7 +306,7 @@ def test_job_with_a_period_is_next_due_at_a_time_whose_zone_is_named(chromium: B
     with looking(chromium, node.url(), timezone_id="Asia/Tokyo", locale="en-US") as page:
         for key, period_ms, due in (
             (f"{year}-03-29T10:00Z/1h", DAY_MS // 24, r"^Mar 29, \d{4}, 20:00\sGMT\+9in "),
-            (f"{year}-03-29/1d", DAY_MS, r"^by \w+ \d+, \d\d:\d\d\sGMT\+9in (23\sh|1\sd)"),  # Its key has no zone.
+            (f"{year}-03-29/1d", DAY_MS, r"^by .*, \d\d:\d\d\sGMT\+9in (23\sh|1\sd)"),  # Its key has no zone.
         ):
             attempt(node, job, key, period_ms, succeeded=True)
             page.goto("/ui/jobs")

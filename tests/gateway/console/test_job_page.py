@@ -261,3 +261,43 @@ def test_run_is_not_forgotten_if_it_was_cancelled_while_the_dialog_was_open(page
     press(page, "Allow")
     expect(page.locator("#notices")).to_contain_text("Nothing was changed.")
     assert client.run_record(JOB, "v1").state == "cancelled"
+
+
+def declare(node: Nodes, due_in_ms: int) -> None:
+    times = {"dueInMs": due_in_ms, "dueUnixMs": int(1000 * time.time()) + due_in_ms, "gapMs": DAY_MS, "allowanceMs": 1}
+    node.post("periodic-jobs", jobs=[{"name": JOB, "schedule": "@daily", **times}])
+
+
+def test_job_that_has_not_run_is_found_paused_and_resumed(page: Page, node: Nodes):
+    declare(node, DAY_MS)
+    page.goto("/ui/jobs")
+    expect(row(page, JOB).locator("td")).to_contain_text(["not yet run", "in ", "none recorded", "none yet"])
+    page.get_by_role("link", name=JOB).click()
+    card = page.get_by_role("region", name="Scheduled job")
+    expect(card).to_contain_text("This scheduled job has not run yet.")
+    expect(page.locator("#failure")).to_be_hidden()
+    press(page, "Pause…")
+    fill(page, {"Pause for": "2", "Reason": "disk swap", "Your name": "ann"})
+    press(page, "Pause")
+    press(page, "Resume…")
+    press(page, "Resume")
+    expect(card).to_contain_text("This scheduled job has not run yet.")
+
+
+def test_overdue_job_that_has_not_run_is_not_said_to_have_failed(page: Page, node: Nodes):
+    declare(node, 1)
+    page.goto("/ui/")
+    attention = page.locator("#attention-jobs li").filter(has_text=JOB)
+    expect(attention).to_contain_text(re.compile("not yet run.*overdue"))
+    attention.get_by_role("link").click()
+    expect(page.locator("#job")).to_contain_text("It has never been started. Check its scheduler")
+
+
+def test_history_says_who_undid_a_cancellation(page: Page, node: Nodes, client: Any):
+    start(node, "v1")
+    client.cancel_run(JOB, "v1", reason="wrong input")
+    page.goto(f"/ui/lock?name={JOB}")
+    page.locator("#failure").get_by_role("button", name="Allow to run again…").click()
+    fill(page, {"Your name": "cy"})
+    press(page, "Allow")
+    expect(page.locator("#history tr").first).to_contain_text(re.compile("^cy.*undid the cancellation of run v1"))

@@ -97,6 +97,20 @@ def test_only_an_admin_is_offered_to_resume_a_job(page: Page, cluster: Nodes, cl
     client.resume_job("ci/paused")
 
 
+def test_only_an_admin_is_offered_to_undo_a_cancellation(page: Page, cluster: Nodes, client: LockdClient) -> None:
+    with cluster.client(token="ci") as ci:
+        lock = ci.run_lock("ci/index", "v1")
+        assert lock.acquire()
+        lock.release()
+    client.cancel_run("ci/index", reason="wrong input")
+    for identity, buttons in (("ci", []), ("admin", ["Allow to run again…"])):
+        visit(page, "/ui/lock?name=ci/index", cluster.secured.secret(identity))
+        expect(page.locator("#failure")).to_contain_text("The last run was cancelled")
+        assert page.locator("#failure button").all_text_contents() == buttons
+        press(page, "Sign out")
+        expect(page.get_by_role("dialog")).to_be_visible()
+
+
 def test_token_whose_response_was_lost_is_created_once_and_shown(
     page: Page, cluster: Nodes, client: LockdClient
 ) -> None:
