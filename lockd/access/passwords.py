@@ -10,7 +10,7 @@ from lockd.passwords import Form, find_password
 _PROBLEM = "contains a password, which everyone who may list locks would see."
 _ADVICE = {
     Form.LOGIN: "Leave it out, as in mysql://USER@HOST/DB. If it only looks like one, put a / after the URL's host",
-    Form.FIELD: "Leave out the field password=, passwd= or pwd=. If it is no password, give the field another name",
+    Form.FIELD: "Leave out the field named password, passwd or pwd. If it is no password, give the field another name",
 }
 
 

@@ -9,7 +9,7 @@ from lockd.access import passwords
 from lockd.access.authorization import _check_covers
 from lockd.config import RedisSettings
 from lockd.machine.commands import Role
-from lockd.passwords import Form, find_password
+from lockd.passwords import Form, find_password, mask_text
 from lockd.serving.errors import Refused
 from lockd.serving.identity import Grant
 from lockd_client.proto import lockapi_pb2
@@ -68,8 +68,9 @@ def test_password_is_found_in_a_query_or_a_connection_string(name):
 )
 async def test_advice_of_a_refusal_fits_the_form_of_the_password(name, advice, followed):
     async with running() as node:
-        with pytest.raises(Refusal, match=advice):
+        with pytest.raises(Refusal, match=advice) as refused:
             await node.lock(name)
+        assert mask_text(refused.value.message) == refused.value.message  # The command line masks what it prints.
         assert (await node.lock(followed)).acquired
 
 
