@@ -53,7 +53,8 @@ class RunRecord:
         next_due: With a cron expression, the Unix time at which the run after this one is due. It is None in
             records from before release 0.11.
         cancelled: Who cancelled the run and why, or None. A cancelled run is final.
-        paused: The pause because of which the run was skipped, or None. A skipped run is final too.
+        paused: The pause because of which the run was skipped, or None. A skipped run is final too, but a period
+            of `every` only until the pause is over.
         state: `running`, `succeeded`, `failed` (also if a pause has skipped its retry), `stopping` (cancelled, but
             still running), `cancelled`, `skipped` (never tried, because of a pause) or `not_yet_run`. It is None if
             the node is too old to say.
@@ -104,6 +105,8 @@ class CancelAnswer:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeriodicJob:
     """A lock that is used with `every` or `cron`. It stays listed for at least 30 days after its last attempt.
+
+    A job of `lockd cron` is listed as soon as a scheduler has loaded it.
 
     Attributes:
         name: The name of the lock.

@@ -203,3 +203,13 @@ def test_job_that_has_not_run_is_listed_so_and_needs_attention_only_once_it_is_o
     assert "need attention" not in cli("doctor").stdout
     lockd_server.advance(3600)
     assert "need attention: job (overdue, not yet run)" in cli("doctor").stdout
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("failed_job")
+def test_advice_for_a_paused_period_only_resumes_the_job(sh, lockd_client):
+    lockd_client.pause_job("job", 3_600, reason="repairs")
+    line = "lockd run job --every 1h -- echo ran"
+    stderr = sh.run(line)[2]
+    assert "\nTo try again, wait until the pause is over, or resume the job: lockd runs resume job" in stderr
+    assert sh.run(f"{stderr.rpartition('job: ')[2].strip()} && {line}")[:2] == (0, "ran\n")

@@ -182,13 +182,38 @@ class ComparisonWithDeclarations(ComparisonWithInterventions):
     def __init__(self, pick: Pick) -> None:
         super().__init__(pick)
         self.version = pick([RUNS, INTERVENTIONS, *[DECLARATIONS] * 6])
-        self.kinds += ["declare"] * 10 + ["forget_run"] * 5 + ["runs"] * 3
+        self.kinds += ["declare"] * 10 + ["forget_run"] * 5 + ["runs"] * 3 + ["scheduled"] * 20 + ["pause"] * 6
+        self.kinds += ["quota_on_runs"] * 3 + ["forget_job"] * 3
         self.crowd_kinds += ["declare"]
 
     def new_lock(self, call: c.CallId) -> c.Acquire:
         ask = super().new_lock(call)
         ask = self.locks[ask.request.key] = replace(ask, ignores_pause=bool(ask.once) and not self.pick(range(4)))
         return ask
+
+    def new_scheduled(self, call: c.CallId) -> c.Command:
+        """Asks again for a run that a pause has skipped, or else for a new one."""
+        skipped = [run for run in self.model.runs.values() if run.paused]
+        if skipped and self.pick([True, False]):
+            run = self.pick(skipped)
+            name, key, period_ms = run.name, run.key, run.period_ms
+        else:
+            name, key, period_ms = self.pick(["a/b", "a/c", "é"]), str(self.calls), self.pick([0, 2_000])
+        return c.Acquire(
+            call=call,
+            request=self.request(b"scheduled"),
+            wants=(c.Want(name, X),),
+            ttl_ms=5,
+            once=c.Once(key, KEEP_MS * 3, period_ms=period_ms),
+            schedule=None if period_ms else c.Schedule("@daily", 1_000, 77),
+        )
+
+    def new_quota_on_runs(self, call: c.CallId) -> c.Command:
+        bounds = self.pick([(), (c.QuotaLimit(c.QuotaResource.RUNS, self.pick([1, 2, 3])),)])
+        return c.SetQuota(call=call, request=self.request(b"quota"), prefix="a/", bounds=bounds)
+
+    def new_forget_job(self, call: c.CallId) -> c.Command:
+        return c.ForgetRun(call=call, request=self.request(b"forget"), name=self.pick(["a/b", "a/c"]), by_admin=True)
 
     def new_declare(self, call: c.CallId) -> c.Command:
         if self.model.scalars.version < DECLARATIONS:

@@ -18,7 +18,7 @@ from lockd_client import (
 from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._schedules.run_spec import RunSpec
 from lockd_client.proto import lockd_pb2 as pb
-from tests.suites.simulation.client import SimClient
+from tests.suites.simulation.client import Answer, SimClient
 from tests.suites.simulation.interventions import ADMIN, BRIEF, BY_HAND, LASTING
 from tests.suites.simulation.modes_client import ModesClient
 from tests.suites.simulation.network import Network
@@ -27,7 +27,8 @@ from tests.suites.simulation.referee import Referee, Violation
 from tests.suites.simulation.world import World
 
 SCHEDULES: tuple[dict[str, Any], ...] = ({"every": 1, "keep": 2}, {"every": 2, "keep": 4}, {"cron": "* * * * *"})
-NEVER_RUN = "a/declared"
+DECLARED = "declared"
+"""The job that only the operator runs."""
 
 
 class Ledger:
@@ -142,7 +143,7 @@ class RunOperator(SimClient):
             elif choice < 0.4:
                 await self._send("ResumeJob", pb.ResumeJobRequest(name=BRIEF))
             elif choice < 0.5:
-                await self._send("ForgetRun", pb.ForgetRunRequest(name=rng.choice((BRIEF, NEVER_RUN)), job=True))
+                await self._send("ForgetRun", pb.ForgetRunRequest(name=rng.choice((BRIEF, DECLARED)), job=True))
             else:
                 page = await self._ask_once("ListRuns", pb.ListRunsRequest(name=rng.choice((LASTING, BRIEF)), limit=1))
                 for run in page.message.runs if page else ():
@@ -151,9 +152,24 @@ class RunOperator(SimClient):
                         owner = rng.choice((ADMIN, "someone else"))
                         await self._send("ForgetRun", pb.ForgetRunRequest(name=BRIEF, key=run.key, owner=owner))
             if rng.random() < 0.5:
-                await self._ask("DeclareJobs", pb.DeclareJobsRequest(jobs=map(self._declaration, (BRIEF, NEVER_RUN))))
+                await self._ask("DeclareJobs", pb.DeclareJobsRequest(jobs=map(self._declaration, (BRIEF, DECLARED))))
+                await self._run_around_a_pause()
         self.threads = 0
         self.is_done = True
+
+    async def _run_around_a_pause(self) -> None:
+        """Asks for one period during a pause, perhaps by hand, and again after it."""
+        by_hand = self._rng.random() < 0.5
+        key = f"{self.process.time()}/{BY_HAND if by_hand else ''}"
+        period: dict[str, Any] = {"mode": pb.ONCE, "key": key, "period_ms": 60_000, "ignore_pause": by_hand}
+        for method, ask in (
+            ("PauseJob", pb.PauseJobRequest(name=DECLARED, duration_ms=60_000, reason="repairs")),
+            ("ResumeJob", pb.ResumeJobRequest(name=DECLARED)),
+        ):
+            await self._send(method, ask)
+            answer = await self._send("Lock", pb.LockRequest(name=DECLARED, ttl_ms=2_000, **period))
+            if isinstance(answer, Answer) and answer.message.outcome == pb.GRANTED:
+                await self._send("Unlock", pb.UnlockRequest(token=answer.message.token))
 
     def _declaration(self, name: str) -> pb.JobDeclaration:
         rng = self._rng
@@ -166,8 +182,9 @@ class RunOperator(SimClient):
             allowance_ms=rng.choice((0, 500)),
         )
 
-    async def _send(self, method: str, ask: Any) -> None:
+    async def _send(self, method: str, ask: Any) -> object:
         ask.request.CopyFrom(self._request())
         self._tell(ask.request)
-        await self._ask(method, ask)
+        answer = await self._ask(method, ask)
         self._is_answered(ask.request)
+        return answer
