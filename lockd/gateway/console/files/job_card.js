@@ -74,7 +74,7 @@ export function failureCard(run, job, done) {
     headline(titles[stateOf(run)]()),
     h("p", {}, "Run ", said(run.key), `, attempt ${count(run.attempts)}, by `, runner(run), `, ended on ${when}.`),
     run.isForgotten ? h("p", {}, badge("may run again"), " ", whenItRunsAgain(job)) : hint(outlook(run, job), afresh),
-    run.schedule && hint(underCron(run)),
+    run.schedule && hint(underCron()),
     !run.isForgotten &&
       buttonRow(againButton(run, done, run.cancelled ? "" : "main"), canCancel(run) && cancelButton(run, done)),
   ].filter(Boolean);

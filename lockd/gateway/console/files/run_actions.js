@@ -15,9 +15,9 @@ export const whenItRunsAgain = (job) =>
     : "The next caller with this key runs the work, as attempt 1.";
 
 /** Says how to repeat a run with a schedule. That scheduler does not come back to a time that it is done with. */
-export const underCron = ({ name }) => [
+export const underCron = () => [
   ["If ", h("code", {}, "lockd cron"), " runs this job, start it again with "],
-  [h("code", {}, "lockd cron CRONTAB --run ", said(name)), "."],
+  [h("code", {}, "lockd cron CRONTAB --run NAME"), "."],
 ];
 
 /** Returns a paragraph that is filled with what `load` finds out, because the page behind a dialog may be old. */
@@ -101,7 +101,7 @@ function forget(run, done) {
   const fields = [
     h("p", {}, "This forgets the run's record, and starts nothing by itself."),
     lookedUp(async () => whenItRunsAgain(await jobOf(run.name))),
-    Boolean(run.schedule) && h("p", {}, underCron(run)),
+    Boolean(run.schedule) && h("p", {}, underCron()),
     Boolean(run.cancelled) && nameField(), // The history says who has undone a cancellation.
   ];
   dialog(["Allow ", said(run.key), " to run again?"], fields, "Allow", async ({ owner }) => {
