@@ -7,6 +7,7 @@ kill_switch       ends a statement before the lease of its job expires
 heartbeat         reports the progress of long work, and lets a job stop it
 waits, stalls     report a server that keeps a job waiting
 processlist       tells what a server's connections are doing
+fingerprinting    identifies a database's definitions and rows
 preflight         checks that a copy can be made
 swap              copies a database, swaps the copy in for its target, and drops databases
 changes           records when a handover changes a database, for the events that read it
@@ -20,11 +21,11 @@ metadata_store    defines the tables of those three
 
 from lockd.workflows.databases.address import Address, BadAddress
 from lockd.workflows.databases.connections import connected, exists, meta, tables
+from lockd.workflows.databases.fingerprinting import fingerprint_of
 from lockd.workflows.databases.swap import (
     copy,
     drop,
     finalize,
-    fingerprint_of,
     is_swapped_in,
     replace,
     restore,

@@ -26,10 +26,12 @@ from lockd.workflows.databases import changes
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists, tables
 from lockd.workflows.databases.fingerprint import Fingerprint, digest
+from lockd.workflows.databases.fingerprinting import fingerprint_of
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat, OnProgress, Progress, ignore_progress
 from lockd.workflows.databases.mysql import copy as mysql_copy
-from lockd.workflows.databases.mysql import exclusive, preflight, schema, swap
-from lockd.workflows.databases.preflight import DEFAULT_THREADS, CopyOptions, Preflight, check_copy, pairing_problem
+from lockd.workflows.databases.mysql import exclusive, preflight, swap
+from lockd.workflows.databases.mysql.schema import Schema, read_schema
+from lockd.workflows.databases.preflight import CopyOptions, Preflight, check_copy, pairing_problem
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 from lockd.workflows.steps import Failed, Stopped, TryAgain
@@ -38,32 +40,13 @@ DEFAULT_OPTIONS = CopyOptions()
 type Check = Callable[[], None]
 
 
-def fingerprint_of(
-    database: Address,
-    check: Check = lambda: None,
-    threads: int = DEFAULT_THREADS,
-    on_progress: OnProgress = ignore_progress,
-    activity: Activity = Activity.SOURCE_CHECKSUMS,
-    *,
-    by_rows: bool = False,
-) -> Fingerprint:
-    """Reads a whole database, and returns its fingerprint. `activity` labels the progress.
-
-    With `by_rows`, that of a SQLite file lists its tables too, instead of its pages.
-    """
-    heartbeat = Heartbeat(check, on_progress)
-    heartbeat.begin(Progress(activity))
-    if database.engine == "sqlite":
-        return sqlite_copy.fingerprint(database, heartbeat, activity, by_rows=by_rows)
-    return schema.fingerprint(database, threads, heartbeat, activity)
-
-
 def copy(
     source: Address,
     target: Address,
     token: str,
     *,
     expected: Fingerprint | None = None,
+    schema: Schema | None = None,
     options: CopyOptions = DEFAULT_OPTIONS,
     check: Check = lambda: None,
     on_progress: OnProgress = ignore_progress,
@@ -72,7 +55,8 @@ def copy(
     """Fills scratch(target, token) with a verified copy of the source, after undoing any unfinished earlier swap.
 
     The copy must have the fingerprint `expected`, which defaults to the source's present one. SourceChanged is raised
-    if the source no longer has it, and CopyDiffers if the copy is wrong for any other reason.
+    if the source no longer has it, and CopyDiffers if the copy is wrong for any other reason. `schema` is that of
+    a check_copy() that has just passed.
 
     `on_progress` is called at the start of each activity, and then every `every` seconds.
     """
@@ -85,7 +69,7 @@ def copy(
         check_copy(source, target, options).raise_for_problems(source, target)
         sqlite_copy.copy(source, target, scratch(target, token), expected or fingerprint_of(source, check), heartbeat)
     else:
-        job = plan_mysql_copy(source, target, token, expected, options, heartbeat)
+        job = plan_mysql_copy(source, target, token, expected, options, heartbeat, schema)
         job.fill()
         job.verify()
 
@@ -118,13 +102,15 @@ def plan_mysql_copy(
     expected: Fingerprint | None,
     options: CopyOptions,
     heartbeat: Heartbeat,
+    schema: Schema | None = None,
 ) -> mysql_copy.Copy:
     """Runs the preflight checks, and returns a copy that is ready to be filled and verified."""
     beside = scratch(target, token)
-    found = preflight.inspect(source, target, beside, options.definer, needs_client=not options.is_external)
+    schema = schema or read_schema(source)
+    found = preflight.inspect(source, schema, target, beside, options.definer, needs_client=not options.is_external)
     Preflight(found.problems).raise_for_problems(source, target)
     expected = expected or fingerprint_of(source, heartbeat.check, options.threads)
-    return mysql_copy.Copy(source, beside, found.schema, found.objects, expected, options.threads, heartbeat)
+    return mysql_copy.Copy(source, beside, schema, found.objects, expected, options.threads, heartbeat)
 
 
 def scratch(target: Address, token: str) -> Address:

@@ -10,11 +10,11 @@ from functools import partial
 from typing import NamedTuple, Self
 
 from lockd.workflows import databases
-from lockd.workflows.databases import Address, metadata
+from lockd.workflows.databases import Address, fingerprinting, metadata
 from lockd.workflows.databases.fingerprint import Fingerprint, digest
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat
 from lockd.workflows.databases.identity import identity_of
-from lockd.workflows.databases.sqlite.copy import is_by_rows, outline
+from lockd.workflows.databases.sqlite.copy import outline
 from lockd.workflows.handover.memory import Copy, HandoverMemory
 from lockd.workflows.handover.names import BadName, DatabaseName
 from lockd.workflows.handover.settings import Settings
@@ -123,8 +123,8 @@ def _is_alias(settings: Settings, run: Run, target: Address, theirs: Copied) -> 
     read = partial(take_fingerprint, settings, run, target, Activity.TARGET_CHECKSUMS)
     if target.engine == "sqlite" and theirs.rows == _outline(run, target):
         checked = _checked(run)
-        return checked is None or checked != read(by_rows=is_by_rows(checked))
-    return theirs.rows == _rows(read(by_rows=True))
+        return checked is None or checked != read(fingerprinting.like(checked))
+    return theirs.rows == _rows(read(fingerprinting.of_rows))
 
 
 def _checked(run: Run) -> Fingerprint | None:

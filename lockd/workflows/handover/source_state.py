@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from lockd.workflows.databases import Address, fingerprint_of
 from lockd.workflows.databases.fingerprint import Content, Fingerprint, digest
+from lockd.workflows.databases.fingerprinting import Method, quickest
 from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.mysql import schema
 from lockd.workflows.handover.progress import ProgressMessage
@@ -23,14 +24,14 @@ _FORMAT = "fingerprint 1"
 
 
 def take_fingerprint(
-    settings: Settings, run: Run, database: Address, activity: Activity, *, by_rows: bool = False
+    settings: Settings, run: Run, database: Address, activity: Activity, method: Method = quickest
 ) -> Fingerprint:
     """Reads a whole database, at most `copy_threads` tables at a time, and shows the progress in the job's message.
 
     Raises TryAgain, Failed or Stopped.
     """
     threads = settings.copy_options.threads
-    return fingerprint_of(database, run.check, threads, ProgressMessage(run), activity, by_rows=by_rows)
+    return fingerprint_of(database, run.check, threads, ProgressMessage(run), activity, method)
 
 
 def write_times_of(source: Address) -> str | None:

@@ -5,7 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from lockd.workflows.databases import Address, BadAddress
+from lockd.workflows.databases import Address, BadAddress, fingerprinting
 from lockd.workflows.databases.connections import waiting_briefly
 from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.interruption import interrupting
@@ -41,17 +41,27 @@ def _check(settings: Settings, run: Run) -> str:
     lock_databases(run, shared=[plan.source])
     run.status(Activity.PREFLIGHT.value)
     check_division(plan)
+    has_datachecks = bool(settings.datachecks or OwnChecks.read(settings).applying_to(plan.name))
+    method: fingerprinting.Method = fingerprinting.quickest
     for target in plan.targets:
+        # The copy to the first target begins by creating the schema. A second target's would fail too late.
+        rehearse = has_datachecks or target != plan.target
         with suppress(TryAgain):  # a target that is down now is checked again before its copy
             with waiting_briefly():
                 check_access(settings, plan, target)
                 check_same_database(settings, plan.source, target)
                 check_replacement(plan.source, target)
             found = check_copy(
-                plan.source, target, settings.copy_options, run.check, drop_unreadable=plan.drop_unreadable
+                plan.source,
+                target,
+                settings.copy_options,
+                run.check,
+                rehearse=rehearse,
+                drop_unreadable=plan.drop_unreadable,
             )
             found.raise_for_problems(plan.source, target)
-    return check_data(settings, run)
+            method = fingerprinting.after(found)
+    return check_data(settings, run, method)
 
 
 def _copy(settings: Settings, run: Run) -> str:

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore
 from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
+from lockd.workflows.databases.fingerprinting import of_rows
 from lockd.workflows.databases.heartbeat import Heartbeat
 from lockd.workflows.databases.mysql import copy as mysql_copy
 from lockd.workflows.databases.mysql import json_values
@@ -225,7 +226,7 @@ def test_changed_value_in_a_sqlite_copy_fails_verification(tmp_path_factory, val
     with pytest.raises(CopyDiffers, match="it has different pages"):
         sqlite_copy.verify(source, target, fingerprint_of(source), Heartbeat())
     with pytest.raises(CopyDiffers, match="table t has different values"):
-        sqlite_copy.verify(source, target, fingerprint_of(source, by_rows=True), Heartbeat())
+        sqlite_copy.verify(source, target, fingerprint_of(source, method=of_rows), Heartbeat())
 
 
 def test_sqlite_copy_fails_if_the_source_changed_after_it_was_fingerprinted(tmp_path: Path) -> None:

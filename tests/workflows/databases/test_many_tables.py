@@ -6,6 +6,7 @@ import pytest
 
 from lockd.workflows.databases import copy, fingerprint_of, replace
 from lockd.workflows.databases.mysql import rehearsal, rows, tables, tools
+from lockd.workflows.databases.mysql.schema import read_schema
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
 from lockd.workflows.steps import Failed
 from tests.workflows.databases.rich import create
@@ -34,6 +35,22 @@ def test_error_names_the_small_table_whose_rows_the_target_refuses(mariadb, new_
     with pytest.raises(Failed, match="^table b: "):
         source = create(mariadb.with_name(new_name()), script)
         copy(source, mariadb.with_name(new_name()), TOKEN, options=CopyOptions(threads=1))
+
+
+def test_copy_parses_each_definition_once(mariadb, new_name):
+    source = create(mariadb.with_name(new_name()), "CREATE TABLE a (id INT, KEY (id)); CREATE TABLE b (id INT);")
+    expected = fingerprint_of(source)
+    with patch.object(tables, "_parse", wraps=tables._parse) as parse:
+        copy(source, mariadb.with_name(new_name()), TOKEN, expected=expected)
+    assert sorted(call.args[2].name for call in parse.call_args_list if call.args[2].name in "ab") == ["a", "b"]
+
+
+def test_definition_that_the_server_prints_like_a_known_one_is_still_compared_exactly(mariadb, new_name):
+    script = "CREATE TABLE t (score FLOAT DEFAULT {});"
+    source = create(mariadb.with_name(new_name()), script.format("0.3333333"))
+    other = create(mariadb.with_name(new_name()), script.format("0.3333334"))
+    [difference] = rehearsal.compare_tables(other, read_schema(source))
+    assert difference.startswith("column score of table t")
 
 
 def test_rehearsal_skips_a_repeated_definition_unless_its_name_matters(mariadb, new_name):

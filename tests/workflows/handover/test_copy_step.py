@@ -9,6 +9,7 @@ import pytest
 
 from lockd.workflows import databases
 from lockd.workflows.databases import Address
+from lockd.workflows.databases.fingerprinting import of_rows, quickest
 from lockd.workflows.databases.mysql import connection
 from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.databases.preflight import CopyOptions, check_copy
@@ -88,8 +89,8 @@ def test_a_copy_from_before_a_crash_is_discarded_if_the_source_has_changed(site)
 def test_source_database_fingerprint_round_trips_through_the_format_that_a_handover_stores(site):
     source = site.source(3)
     samples.execute(Path(source.path), 'CREATE TABLE "a b " (c)')
-    for by_rows in (False, True):
-        fingerprint = databases.fingerprint_of(source, by_rows=by_rows)
+    for method in (quickest, of_rows):
+        fingerprint = databases.fingerprint_of(source, method=method)
         assert fingerprint_in(state_of(fingerprint)) == fingerprint
 
 
@@ -180,7 +181,7 @@ def test_bad_row_that_is_missing_from_the_datachecks_until_the_copy_begins_is_no
         copy(*arguments, **options)
 
     # A deleted row would leave traces in SQLite's pages.
-    monkeypatch.setattr(datachecks_step, "take_fingerprint", lambda *given, **_: take_fingerprint(*given, by_rows=True))
+    monkeypatch.setattr(datachecks_step, "take_fingerprint", lambda *given: take_fingerprint(*given[:-1], of_rows))
     monkeypatch.setattr(datachecks_step, "run_checks", hide_and_check)
     monkeypatch.setattr(databases, "copy", restore_and_copy)
     run = site.run(source, tgt_uri=target.uri)
@@ -208,7 +209,7 @@ def test_sqlite_source_that_release_0_19_has_fingerprinted_by_rows_is_not_checke
 
     def store_as_0_19(step: str) -> None:
         if step == "copy":
-            run.remember(checked=state_of(databases.fingerprint_of(source, by_rows=True)), write_times=None)
+            run.remember(checked=state_of(databases.fingerprint_of(source, method=of_rows)), write_times=None)
 
     site.work(run, store_as_0_19)
     assert not any("repeating the datachecks" in message for message in run.messages)

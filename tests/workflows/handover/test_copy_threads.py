@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from lockd.workflows.databases import Address
-from lockd.workflows.databases.mysql import schema
+from lockd.workflows.databases.mysql import checksums
 from lockd.workflows.databases.mysql.parallel import in_parallel
 from lockd.workflows.jobs import State
 from tests.support import databases
@@ -27,7 +27,7 @@ def threads(monkeypatch):
             used.append(count)
         return in_parallel(database, read, tables, count, *arguments, **options)
 
-    monkeypatch.setattr(schema, "in_parallel", record)
+    monkeypatch.setattr(checksums, "in_parallel", record)
     return used
 
 

@@ -14,6 +14,7 @@ from functools import partial
 import pytest
 
 from lockd.workflows.databases import Address, fingerprint_of
+from lockd.workflows.databases.fingerprinting import of_rows
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.handover import order, record_order
 from lockd.workflows.handover.memory import HandoverMemory
@@ -170,7 +171,7 @@ def test_late_handover_is_stopped_although_its_target_is_under_another_mount_poi
     service.submit(service.source(5), "second", mounted)
     with monkeypatch.context() as patch:
         if newer == "has a mark by rows":  # Releases up to 0.19 left only those.
-            patch.setattr(order, "_outline", lambda _run, file: order._rows(fingerprint_of(file, by_rows=True)))
+            patch.setattr(order, "_outline", lambda _run, file: order._rows(fingerprint_of(file, method=of_rows)))
         assert work(service, "second").state is State.SUCCEEDED
     if newer == "is maintained":
         with closing(sqlite3.connect(mounted.path)) as connection:

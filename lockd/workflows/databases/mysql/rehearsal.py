@@ -1,8 +1,8 @@
 """Creates a source's empty tables and its stored objects on the target server, and compares them with the originals.
 
 The server thereby reports whatever it lacks or forbids, and the comparison finds whatever it would silently change.
-Every copy starts this way. A rehearsal does the same in a temporary database, before the datachecks, but with only one
-of the tables that differ in nothing but their names.
+Every copy starts this way. A rehearsal does the same ahead of time in a temporary database, but with only one of the
+tables that differ in nothing but their names.
 """
 
 import re
@@ -89,7 +89,7 @@ def try_tables(scratch: Address, schema: Schema, threads: int, heartbeat: Heartb
 def compare_tables(scratch: Address, schema: Schema) -> list[str]:
     """Describes how the table definitions in `scratch` differ from those of the source."""
     with copy_session(scratch) as execute:
-        tables = read_tables(execute, is_copy=True)
+        tables = read_tables(execute, is_copy=True, known=schema.tables.values())
         tables.pop(swap.NOTES, None)
         return list(table_differences(schema.tables, tables, version_of(execute) == schema.version))
 

@@ -2,12 +2,13 @@
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import Any, NamedTuple
 
 from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.fingerprint import digest
 from lockd.workflows.databases.mysql import expressions, literals, partitions
 from lockd.workflows.databases.mysql.charsets import charset_of
 from lockd.workflows.databases.mysql.clauses import constraints_of, default_of, described, options_of, portable_type
@@ -73,6 +74,8 @@ class Table:
     columns: Sequence[Column]
     parts: Mapping[str, str]
     """A description of each column, index and constraint that reads the same on every server version."""
+    origin: str
+    """A hash of all that the definition was parsed from, or "" if the server had to be asked about it too."""
 
     @property
     def has_rows(self) -> bool:
@@ -113,11 +116,13 @@ def table_names(execute: Execute, database: str) -> list[str]:
     return sorted(first_column(execute, query, database))
 
 
-def read_tables(execute: Execute, is_copy: bool = False) -> dict[str, Table]:
+def read_tables(execute: Execute, is_copy: bool = False, known: Iterable[Table] = ()) -> dict[str, Table]:
     """Returns the tables of the current database by name. `execute` must be a copy_session().
 
-    `is_copy` says that the database is lockd's own, so that a table may be created in it for a moment.
+    `is_copy` says that the database is lockd's own, so that a table may be created in it for a moment. A definition
+    that the server reports exactly like one of the `known` tables is not parsed again.
     """
+    parsed = {table.origin: table for table in known}
     version = version_of(execute)
     fields = "COLUMN_NAME, DATA_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA, COLUMN_TYPE, COLUMN_COMMENT"
     columns = _by_table(execute, fields, "COLUMNS", "ORDINAL_POSITION")
@@ -144,7 +149,7 @@ def read_tables(execute: Execute, is_copy: bool = False) -> dict[str, Table]:
                 partitioning.get(name, {}),
                 srids.get(name, {}),
             )
-            tables[name] = _read_table(execute, listing, version, is_copy)
+            tables[name] = _read_table(execute, listing, version, is_copy, parsed)
     return tables
 
 
@@ -196,9 +201,25 @@ class _Listing(NamedTuple):
     srids: Mapping[str, str]
 
 
-def _read_table(execute: Execute, listing: _Listing, version: Version, is_copy: bool) -> Table:
+def _read_table(
+    execute: Execute, listing: _Listing, version: Version, is_copy: bool, parsed: Mapping[str, Table]
+) -> Table:
+    printed = execute(f"SHOW CREATE TABLE {quoted(listing.name)}")[0][1]
+    origin = digest(repr((printed, listing._replace(size=0, estimated_rows=0), version)))
+    if origin in parsed:
+        return replace(parsed[origin], size=listing.size, estimated_rows=listing.estimated_rows)
+
+    def ask(statement: str | bytes, *values: object, header: bool = False) -> Sequence[tuple[Any, ...]]:
+        nonlocal origin
+        origin = ""  # The server may print another definition in the same way.
+        return execute(statement, *values, header=header)
+
+    table = _parse(ask, printed, listing, version, is_copy)
+    return replace(table, origin=origin)
+
+
+def _parse(execute: Execute, printed: str, listing: _Listing, version: Version, is_copy: bool) -> Table:
     name, kind, engine, collation, size, rows, *_ = listing
-    printed = execute(f"SHOW CREATE TABLE {quoted(name)}")[0][1]
     words = table_tokens(printed)
     reader = literals.Reader(execute, name, version.is_mariadb, is_copy)
     corrections = list(reader.corrections(words, [row[3] or "" for row in listing.columns]))
@@ -210,7 +231,7 @@ def _read_table(execute: Execute, listing: _Listing, version: Version, is_copy: 
     portable = edited(printed, [*edits, *expressions.portable_text(execute, words, charset_of(collation))])
     columns, parts = _described(words if portable == printed else table_tokens(portable), listing)
     collation = portable_name(collation)
-    return Table(name, kind, engine, collation, size, rows, statement, explicit, portable, columns, parts)
+    return Table(name, kind, engine, collation, size, rows, statement, explicit, portable, columns, parts, origin="")
 
 
 def _described(words: Sequence[Token], listing: _Listing) -> tuple[list[Column], dict[str, str]]:

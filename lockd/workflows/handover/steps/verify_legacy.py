@@ -7,6 +7,7 @@ target since, so the copy is compared with the source where it is instead of bei
 
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.fingerprint import digest, listed
+from lockd.workflows.databases.fingerprinting import of_rows
 from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.handover.locking import lock_databases
 from lockd.workflows.handover.memory import HandoverMemory
@@ -33,7 +34,7 @@ def verify_earlier_copies(settings: Settings, run: Run, *, has_dispatched: bool)
         if copy.is_verified:
             continue
         try:
-            check_content(settings, run, plan, by_rows=True)
+            check_content(settings, run, plan, of_rows)
             lock_databases(run, shared=[target])
             _compare_rows(settings, run, target)
         except Failed as error:
@@ -54,6 +55,6 @@ def _compare_rows(settings: Settings, run: Run, target: Address) -> None:
     checked = HandoverMemory(run).checked
     assert checked is not None
     expected = fingerprint_in(checked).tables
-    found = take_fingerprint(settings, run, target, Activity.VERIFICATION, by_rows=True).tables
+    found = take_fingerprint(settings, run, target, Activity.VERIFICATION, of_rows).tables
     if different := [name for name in sorted({*expected, *found}) if expected.get(name) != found.get(name)]:
         raise Failed(f"these tables differ from the source as it is now: {listed(different)}")
