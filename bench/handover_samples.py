@@ -22,13 +22,13 @@ META = (
     "INSERT INTO meta VALUES (1, NULL, 'schema_version', '100')",
 )
 COLUMNS = """region INT UNSIGNED NOT NULL, first INT UNSIGNED NOT NULL, last INT UNSIGNED NOT NULL,
-    hit VARCHAR(40) NOT NULL, score FLOAT, evalue DOUBLE, cigar TEXT, KEY (region, first), KEY (hit)"""
+    hit VARCHAR(40) NOT NULL, score FLOAT, evalue DOUBLE, cigar TEXT"""
 VALUES = """seq DIV 5000, seq * 37 MOD 10000000, seq * 37 MOD 10000000 + 250, MD5(seq), RAND(1) * 1000,
     POW(10, -40 * RAND(3)), REPEAT('12M2D', 8)"""
 
 
 def _features(key: str, value: str = "seq", options: str = "", rows: int = 3_000_000) -> Sample:
-    return Sample(f"({key}, {COLUMNS}) {options}", f"{value}, {VALUES}", rows)
+    return Sample(f"({key}, {COLUMNS}, KEY (region, first), KEY (hit)) {options}", f"{value}, {VALUES}", rows)
 
 
 def _dna(engine: str, rows: int) -> Sample:
@@ -44,7 +44,11 @@ MYSQL = {
     "outlier": [_features("id BIGINT PRIMARY KEY", "IF(seq = 1, 1 << 60, seq)")],
     "foreign-key": [
         Sample(f"({_ID})", "seq - 1", 10_000),
-        _features(f"{_ID}, FOREIGN KEY (region) REFERENCES sample_0 (id)"),
+        Sample(
+            f"({_ID}, {COLUMNS}, UNIQUE (hit), KEY (first), FOREIGN KEY (region) REFERENCES sample_0 (id))",
+            f"seq, {VALUES}",
+            3_000_000,
+        ),
     ],
     "partitions": [_features(_ID, options="PARTITION BY HASH (id) PARTITIONS 8")],
     "blobs": [_dna("InnoDB", 15_000)],

@@ -36,7 +36,7 @@ from tests.workflows import mysql_server
 NAME = "homo_sapiens_core_100_38"
 POLL_S = 0.05
 PATIENCE_S = 3600
-MAIN_SHAPES = ("innodb", "myisam", "small-tables", "sqlite-new", "sqlite-replaced")
+MAIN_SHAPES = ("innodb", "foreign-key", "myisam", "small-tables", "sqlite-new", "sqlite-replaced")
 SHAPES = tuple(dict.fromkeys((*MAIN_SHAPES, "sqlite-wal", *handover_samples.MYSQL)))
 DURABLE = ("--skip-debug-no-sync", "--innodb-flush-log-at-trx-commit=1")
 """These options restore the defaults of MariaDB. Syncing is a large part of the cost of creating a table."""
@@ -196,7 +196,7 @@ def parse_options() -> argparse.Namespace:
     parser.add_argument("--shape", choices=SHAPES, action="append", help=f"default: {', '.join(MAIN_SHAPES)}")
     parser.add_argument("--scale", type=harness.seconds, default=1.0, help="1 is about 500 MB, or 2,000 small tables")
     parser.add_argument("--rounds", type=harness.count, default=3, help="how often each copy is made")
-    parser.add_argument("--baseline", help="compare with the handovers of this commit instead of with the commands")
+    parser.add_argument("--baseline", help="also compare with the handovers of this commit")
     parser.add_argument("--mydumper", action="append", help="a mydumper with myloader beside it; default: that in PATH")
     parser.add_argument(
         "--mysqld", type=Path, help="copy to this MySQL server, which does not sync, instead of MariaDB"
@@ -208,7 +208,7 @@ def parse_options() -> argparse.Namespace:
 def main() -> None:
     options = parse_options()
     shapes = options.shape or MAIN_SHAPES
-    if not options.baseline and any(shape.startswith("sqlite") for shape in shapes):
+    if any(shape.startswith("sqlite") for shape in shapes):
         harness.require("sqlite3")
     rows: list[list[str]] = []
     with harness.workspace(options.folder) as top:
@@ -223,7 +223,7 @@ def main() -> None:
             ):
                 handover = partial(hand_over, case, folder, cluster.endpoints()[0])
                 commands = {name: partial(run_command, case, folder, line) for name, line in case.commands.items()}
-                others = {options.baseline: partial(handover, released)} if released else commands
+                others = commands | ({options.baseline: partial(handover, released)} if released else {})
                 found = list(measure(shape, case, {"lockd": partial(handover, []), **others}, options.rounds))
             print(table(HEADINGS, found), end="\n\n", flush=True)
             rows += found
