@@ -67,11 +67,12 @@ def copy(
     restore_all(target, check)
     if source.engine == "sqlite":
         check_copy(source, target, options).raise_for_problems(source, target)
-        sqlite_copy.copy(source, target, scratch(target, token), expected or fingerprint_of(source, check), heartbeat)
+        expected = expected or fingerprint_of(source, check)
+        sqlite_copy.copy(source, target, scratch(target, token), expected, heartbeat, options.threads)
     else:
         job = plan_mysql_copy(source, target, token, expected, options, heartbeat, schema)
-        job.fill()
-        job.verify()
+        checksums = job.fill()
+        job.verify(checksums)
 
 
 def verify_external(

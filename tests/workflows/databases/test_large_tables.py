@@ -11,11 +11,11 @@ from unittest.mock import Mock
 import pymysql
 import pytest
 
-from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore
+from lockd.workflows.databases import Address, copy, fingerprint_of, replace, restore, scratch
 from lockd.workflows.databases.connections import _MySQLConnection
 from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
 from lockd.workflows.databases.heartbeat import Activity, Progress
-from lockd.workflows.databases.mysql import late_indexes, ranges, tools
+from lockd.workflows.databases.mysql import checksums, late_indexes, ranges, tools
 from lockd.workflows.databases.mysql import rows as mysql_rows
 from lockd.workflows.databases.mysql.connection import copy_session, first_column, open_session
 from lockd.workflows.databases.mysql.schema import read_schema
@@ -61,7 +61,12 @@ INDEXES = {  # Each has the indexes and constraints of a table, and the names of
     "ordinary": ("PRIMARY KEY (n), UNIQUE u (a, n), KEY z (t(3)) COMMENT 'it''s 5%', KEY `y``` (b DESC)", "u z y"),
     "no primary key": ("KEY z (a), KEY y (b)", "z y"),
     "clustered unique key": ("UNIQUE u (n), KEY z (a)", "z"),
-    "foreign key": ("PRIMARY KEY (n), KEY x (b), KEY y (a), KEY z (t), FOREIGN KEY (a) REFERENCES gene (n)", "z"),
+    "foreign key": ("PRIMARY KEY (n), KEY x (b), KEY y (a), KEY z (t), FOREIGN KEY (a) REFERENCES gene (n)", "x y z"),
+    "foreign keys last": (
+        """PRIMARY KEY (n), UNIQUE u (t), CONSTRAINT `z``` FOREIGN KEY (a) REFERENCES gene (n) ON DELETE CASCADE,
+        CONSTRAINT y FOREIGN KEY (b) REFERENCES gene (n) ON DELETE NO ACTION ON UPDATE SET NULL""",
+        "u z y",
+    ),
     "referenced key": ("PRIMARY KEY (a, n), UNIQUE y (n), KEY z (t), FOREIGN KEY (a) REFERENCES gene (n)", "z"),
     "counter": ("c INT AUTO_INCREMENT, PRIMARY KEY (n), KEY y (c), KEY z (a)", "z"),
     "virtual column": ("v INT AS (a + 1) VIRTUAL, PRIMARY KEY (n), KEY y (v), KEY z (a)", ""),
@@ -73,6 +78,7 @@ INDEXES = {  # Each has the indexes and constraints of a table, and the names of
 def _small_tables_count_as_large(monkeypatch):
     monkeypatch.setattr(ranges, "RANGE_ROWS", RANGE_ROWS)
     monkeypatch.setattr(late_indexes, "ROWS_MIN", ROWS)
+    monkeypatch.setattr(checksums, "EARLY_BYTES_MIN", 0)
     monkeypatch.setattr(mysql_rows, "SMALL_ROWS", RANGE_ROWS)
 
 
@@ -242,7 +248,7 @@ def test_last_indexes_are_built_after_the_rows_unless_the_table_needs_them(serve
     definition = f"(n INT NOT NULL, a INT NOT NULL, b INT, t VARCHAR(9), {indexes})"
     source = with_genes(server.with_name(new_name()), definition, "n, n, NULL, n", "(n, a, b, t)")
     assert_is_copied(source, server.with_name(new_name()))
-    last = matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene`")[-1]
+    last = matching(sent, "INSERT INTO `gene`|ALTER TABLE `gene` (?!ADD CONSTRAINT)")[-1]
     assert re.findall(r"ADD (?:UNIQUE )?KEY `(\w)", last) == late.split()
 
 
@@ -283,6 +289,46 @@ def test_indexes_of_related_tables_are_built_on_one_connection(source, target, s
     assert building[0] is building[1]
 
 
+def with_exons(database: Address) -> Address:
+    """Adds a table whose last index belongs to a foreign key, and which has a row without a parent."""
+    with copy_session(database) as execute:
+        execute("CREATE TABLE exon (n INT PRIMARY KEY, gene INT, FOREIGN KEY (gene) REFERENCES gene (n))")
+        execute("INSERT INTO exon SELECT n, n + 1 FROM gene")
+    return database
+
+
+def test_foreign_key_is_added_after_all_indexes_and_then_holds(server, new_name, sent):
+    source, target = with_exons(with_genes(server.with_name(new_name()), *GENE)), server.with_name(new_name())
+    assert_is_copied(source, target)
+    assert matching(sent, "INSERT INTO|ALTER TABLE")[-1].startswith("ALTER TABLE `exon` ADD CONSTRAINT")
+    assert rows(target, "SHOW CREATE TABLE exon") == rows(source, "SHOW CREATE TABLE exon")
+    with pytest.raises(Failed, match="a foreign key constraint fails"), open_session(target) as execute:
+        execute("DELETE FROM gene")
+
+
+def test_table_is_copied_again_if_the_server_refuses_its_foreign_key_after_the_rows(source, target, sent):
+    def refuse(statement):
+        if statement.startswith("ALTER TABLE `exon` ADD CONSTRAINT") and matching(sent, "INSERT INTO `exon`"):
+            raise pymysql.err.OperationalError(1215, "Cannot add foreign key constraint")
+
+    sent.side_effect = refuse
+    assert_is_copied(with_exons(source), target)
+    assert len(matching(sent, "CREATE TABLE `exon`")) == 2
+    assert fingerprint_of(target) == fingerprint_of(source)
+
+
+def test_copy_is_refused_if_its_foreign_key_is_not_added_again(source, target, sent, monkeypatch):
+    additions = late_indexes._additions
+
+    def forget_foreign_keys(parts):
+        has_rows = matching(sent, "INSERT INTO `exon`")
+        return [change for change in additions(parts) if not (has_rows and "FOREIGN" in change)]
+
+    monkeypatch.setattr(late_indexes, "_additions", forget_foreign_keys)
+    with pytest.raises(CopyDiffers, match=r"foreign key \w+ of table exon: \(none\)"):
+        copy(with_exons(source), target, TOKEN)
+
+
 def test_temporary_error_in_an_index_build_does_not_give_up_the_late_indexes(source, target, sent):
     def time_out(statement):
         if statement.startswith("ALTER TABLE `gene` ADD") and matching(sent, "INSERT INTO `gene`"):
@@ -307,16 +353,13 @@ def test_table_keeps_its_indexes_if_the_server_would_restore_them_differently(so
         ("UPDATE gene SET a = a ^ 1 WHERE n = 140", "table gene has different values in a$"),
     ],
 )
-def test_copy_is_refused_if_it_is_damaged_during_the_index_build(source, target, monkeypatch, damage, message):
-    build = late_indexes.LateIndexes.build
+def test_copy_is_refused_if_it_is_damaged_during_the_index_build(source, target, sent, damage, message):
+    def damage_after_the_build(statement):
+        if statement.startswith("ANALYZE"):
+            with open_session(scratch(target, TOKEN)) as execute:
+                execute(damage)
 
-    def build_and_damage(self, threads):
-        emptied = build(self, threads)
-        with open_session(self._scratch) as execute:
-            execute(damage)
-        return emptied
-
-    monkeypatch.setattr(late_indexes.LateIndexes, "build", build_and_damage)
+    sent.side_effect = damage_after_the_build
     with pytest.raises(CopyDiffers, match=message):
         copy(source, target, TOKEN)
 
@@ -359,10 +402,10 @@ def test_index_build_is_reported_and_ends_when_the_copy_is_stopped(source, targe
 
     with open_session(target.location) as reader, ThreadPoolExecutor() as pool:
 
-        def build_while_read(self, threads):
+        def build_while_read(self, checksums):
             reader("BEGIN")
             reader(f"SELECT * FROM {self._scratch.name}.gene")
-            return build(self, threads)
+            return build(self, checksums)
 
         monkeypatch.setattr(late_indexes.LateIndexes, "build", build_while_read)
         copying = pool.submit(copy, source, target, TOKEN, check=check, on_progress=shown.append, every=0)

@@ -77,9 +77,7 @@ def test_replica_without_room_to_sort_gets_a_large_table(source, monkeypatch, bu
             [status] = eventually(
                 lambda: (
                     (on_replica(f"SHOW DATABASES LIKE '{name}'") and rows(replica.with_name(name), "SHOW TABLES"))
-                    or [
-                        row for row in on_replica("SHOW REPLICA STATUS") if "ALTER TABLE" in str(row) or row[11] == "No"
-                    ]
+                    or [row for row in on_replica("SHOW REPLICA STATUS") if row[11] == "No"]
                 )
             )
             assert status == ("gene",)

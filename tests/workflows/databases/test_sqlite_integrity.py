@@ -2,14 +2,16 @@
 
 import math
 import sqlite3
+import threading
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from lockd.workflows.databases import Address, copy, replace
-from lockd.workflows.databases.sqlite import integrity
+from lockd.workflows.databases.sqlite import integrity, pages
 from lockd.workflows.steps import Failed
+from tests.support.eventually import eventually
 
 ROWS = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 150) INSERT INTO hit (id, s) SELECT"
 HITS = f"CREATE TABLE hit (id INTEGER PRIMARY KEY, s REAL, name); {ROWS} i, i / 100.0 + 0.004 FROM n"
@@ -148,6 +150,31 @@ def test_unique_index_whose_rows_are_not_unique_is_refused(tmp_path):
 def test_row_that_its_owner_has_exempted_from_a_constraint_is_copied(tmp_path):
     script = "PRAGMA ignore_check_constraints = ON; CREATE TABLE t (a CHECK (a > 0)); INSERT INTO t VALUES (0)"
     assert hand_over(make(tmp_path, script)).exists()
+
+
+def test_check_runs_while_the_pages_are_hashed_but_writes_only_afterwards(tmp_path, monkeypatch):
+    damage, checksum, has_read, is_hashed = integrity.damage, pages.checksum, threading.Event(), threading.Event()
+
+    def check(connection, before_writing):
+        def wait():
+            has_read.set()
+            before_writing()
+            assert is_hashed.is_set()
+
+        return damage(connection, wait)
+
+    def hash_after_the_check_has_read(path, *arguments):
+        if path == str(source):
+            return checksum(path, *arguments)
+        eventually(has_read.is_set)
+        found = checksum(path, *arguments)
+        is_hashed.set()
+        return found
+
+    source = make(tmp_path, ROUNDED)
+    monkeypatch.setattr(integrity, "damage", check)
+    monkeypatch.setattr(pages, "checksum", hash_after_the_check_has_read)
+    assert hand_over(source).exists()
 
 
 def test_interrupted_check_gives_no_verdict(tmp_path):

@@ -4,11 +4,15 @@ Sorting an index once is much faster than inserting each row into it. Only a tab
 because a new index goes to the end. Each change is first tried on the empty table, so a table that the server would
 not restore exactly keeps its indexes. The verification compares the finished definitions all the same.
 
+A foreign key cannot be without its index, so it is dropped with it, and added again after all indexes. That reads no
+rows, because these connections do not check foreign keys.
+
 A sort needs room in the server's `tmpdir`. If the target lacks that, the table is copied again with its indexes. But a
 replica would stop replicating, so nothing is built late on a server that may have one.
 """
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from itertools import takewhile
 
 import pymysql
@@ -17,8 +21,9 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import is_transient_code, quoted
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat
 from lockd.workflows.databases.mysql import replicas
+from lockd.workflows.databases.mysql.checksums import Checksums
 from lockd.workflows.databases.mysql.connection import Execute, labelling_errors, prepare_for_definitions, version_of
-from lockd.workflows.databases.mysql.indexes import Index, columns_in_need, indexes_of
+from lockd.workflows.databases.mysql.indexes import ForeignKey, Index, counted_columns, foreign_keys_of, indexes_of
 from lockd.workflows.databases.mysql.parallel import counting, in_parallel
 from lockd.workflows.databases.mysql.schema import Schema
 from lockd.workflows.databases.mysql.tables import Table, creating_statement
@@ -43,31 +48,40 @@ class LateIndexes:
     def __init__(self, scratch: Address, schema: Schema, heartbeat: Heartbeat) -> None:
         self._scratch, self._schema, self._heartbeat = scratch, schema, heartbeat
         self._dropped: dict[str, list[Index]] = {}
+        self._foreign_keys: dict[str, list[ForeignKey]] = {}
+
+    @property
+    def are_missing(self) -> bool:
+        return bool(self._dropped)
 
     def drop(self, tables: Sequence[Table]) -> None:
         """Drops those indexes of these empty tables that can be built later."""
         tables = [table for table in tables if _is_plain(table)]
         if not tables:
             return
-        related = [table for table in self._schema.tables.values() if table.has_foreign_keys]
-        needed = {
-            (name.lower(), column.lower())
-            for table in (*tables, *related)
-            for name, column in columns_in_need(table.name, table.statement)
-        }
+        children = [table for table in self._schema.tables.values() if table.has_foreign_keys]
+        keys = [key for table in children for key in foreign_keys_of(table.statement)]
 
         def drop(execute: Execute, table: Table) -> None:
+            referenced = [key.parent_column for key in keys if key.parent.lower() == table.name.lower()]
+            needed = {column.lower() for column in (*referenced, *counted_columns(table.statement))}
             with labelling_errors(self._scratch, f"table {table.name}"):
                 if not replicas.evidence(execute):
-                    self._drop(execute, table, {column for name, column in needed if name == table.name.lower()})
+                    self._drop(execute, table, needed)
 
         in_parallel(self._scratch, drop, tables, 1, self._heartbeat)  # Changes of related tables could deadlock.
 
-    def build(self, threads: int) -> list[Table]:
+    def build(self, checksums: Checksums) -> list[Table]:
         """Builds the dropped indexes, and returns the tables for which there was no room, or a new replica.
 
-        Those tables are empty again, and have all their indexes.
+        Those tables are empty again, and have all their indexes. All others must have their rows already, because
+        spare threads take the checksums of those that are complete.
         """
+        if not self._dropped:
+            return []
+        tables = [self._schema.tables[name] for name in self._dropped]
+        is_built: dict[str, bool] = {}
+        emptied: list[Table] = []
 
         def build(execute: Execute, group: Sequence[Table]) -> None:
             for table in group:
@@ -77,29 +91,42 @@ class LateIndexes:
                     if is_built[table.name]:  # MySQL may still have the statistics of the table's first few rows.
                         execute(f"ANALYZE TABLE {quoted(table.name)}")
 
-        def recreate(execute: Execute, table: Table) -> None:
-            with labelling_errors(self._scratch, f"table {table.name}"):
-                self._recreate(execute, table)
+        def is_final(table: Table) -> bool:
+            return table.name not in self._dropped or (is_built[table.name] and table.name not in self._foreign_keys)
 
-        is_built: dict[str, bool] = {}
-        tables = [self._schema.tables[name] for name in self._dropped]
+        def complete(execute: Execute, table: Table) -> None:
+            with labelling_errors(self._scratch, f"table {table.name}"):
+                keys = self._foreign_keys.get(table.name, [])
+                if not is_built[table.name] or not _try_to_alter(execute, table, _additions(keys)):
+                    self._recreate(execute, table)
+                    emptied.append(table)
+
+        # The foreign keys that have been dropped relate no tables.
+        others = {name: table for name, table in self._schema.tables.items() if name not in self._foreign_keys}
+        groups = replace(self._schema, tables=others).independent_groups(tables)
         progress = counting(Activity.INDEXES, tables)
-        groups = self._schema.independent_groups(tables)
-        in_parallel(self._scratch, build, groups, threads, self._heartbeat, progress=lambda _: progress(len(is_built)))
-        failed = [table for table in tables if not is_built[table.name]]
-        in_parallel(self._scratch, recreate, failed, 1, self._heartbeat)
-        return failed
+        checksums.alongside(build, groups, lambda: progress(len(is_built)), is_final=is_final)
+        in_parallel(self._scratch, complete, [table for table in tables if not is_final(table)], 1, self._heartbeat)
+        return emptied
 
     def _drop(self, execute: Execute, table: Table, needed: set[str]) -> None:
         original = _printed(execute, table)
-        late = _late(indexes_of(original), needed)
-        removals = [f"DROP KEY {quoted(index.name)}" for index in late]
+        late, keys = _late(indexes_of(original), needed), foreign_keys_of(original)
+        if {key.column.lower() for key in keys}.isdisjoint(index.parts[0].column.lower() for index in late):
+            keys = []
+        removals = [f"DROP FOREIGN KEY {quoted(key.name)}" for key in keys]
+        removals += [f"DROP KEY {quoted(index.name)}" for index in late]
         if not late or not _try_to_alter(execute, table, removals):
             return
-        if not _try_to_alter(execute, table, _additions(late)) or _printed(execute, table) != original:
+        is_restored = _try_to_alter(execute, table, _additions(late)) and _try_to_alter(
+            execute, table, _additions(keys)
+        )
+        if not is_restored or _printed(execute, table) != original:
             self._recreate(execute, table)
         elif _try_to_alter(execute, table, removals):
             self._dropped[table.name] = late
+            if keys:
+                self._foreign_keys[table.name] = keys
 
     def _recreate(self, execute: Execute, table: Table) -> None:
         execute(f"DROP TABLE {quoted(table.name)}")
@@ -126,12 +153,14 @@ def _late(indexes: Sequence[Index], needed: set[str]) -> list[Index]:
     return list(takewhile(can_wait, reversed(secondary)))[::-1]
 
 
-def _additions(indexes: Sequence[Index]) -> list[str]:
-    return [f"ADD {index.clause}" for index in indexes]
+def _additions(parts: Sequence[Index | ForeignKey]) -> list[str]:
+    return [f"ADD {part.clause}" for part in parts]
 
 
 def _try_to_alter(execute: Execute, table: Table, changes: Sequence[str]) -> bool:
     """Changes a table without rewriting its rows, and returns False if the server cannot. Raises temporary errors."""
+    if not changes:
+        return True
     try:
         execute(f"ALTER TABLE {quoted(table.name)} {', '.join(changes)}, ALGORITHM=INPLACE")
     except pymysql.err.Error as error:

@@ -7,7 +7,7 @@ Such an index is compared with a new one, and counts as sound if only the last d
 import math
 import re
 import sqlite3
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from decimal import Decimal
 from itertools import zip_longest
 
@@ -26,8 +26,11 @@ _OTHER_VALUE = re.compile(
 _FRACTION = re.compile(r"(-?\d+\.\d+(?:[eE][-+]?\d{1,3})?)")
 
 
-def damage(connection: sqlite3.Connection) -> list[str]:
-    """Returns what is wrong with a file. The connection must be able to write to it, but commits nothing."""
+def damage(connection: sqlite3.Connection, before_writing: Callable[[], object] = lambda: None) -> list[str]:
+    """Returns what is wrong with a file. The connection must be able to write to it, but commits nothing.
+
+    It only reads until `before_writing` has returned.
+    """
     connection.execute("PRAGMA ignore_check_constraints = ON")
     found: list[str] = []
     doubted: dict[str, str] = {}
@@ -41,6 +44,7 @@ def damage(connection: sqlite3.Connection) -> list[str]:
                     break
         if found:
             return [*found, *doubted.values()]
+        before_writing()
         remedy = f"rebuild it with REINDEX in SQLite {sqlite3.sqlite_version}"
         return [f"{line} ({remedy})" for index, line in doubted.items() if not _is_only_rounded(connection, index)]
     except sqlite3.DatabaseError as error:
