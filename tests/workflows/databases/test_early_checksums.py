@@ -9,7 +9,7 @@ from lockd.workflows.databases import copy, scratch
 from lockd.workflows.databases.fingerprint import CopyDiffers
 from lockd.workflows.databases.mysql import checksums, late_indexes
 from lockd.workflows.databases.mysql.connection import open_session
-from lockd.workflows.databases.mysql.rows import RowCopier
+from lockd.workflows.databases.mysql.rows import RowCopier, content_of
 from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.steps import Failed
 from tests.support.eventually import eventually
@@ -27,7 +27,7 @@ def _small_tables_are_read_early(monkeypatch):
 @pytest.fixture
 def reads(monkeypatch):
     """Returns a counter of the checksums that have been taken of each table of a copy."""
-    counter, content_of = Counter[str](), checksums.content_of
+    counter = Counter[str]()
 
     def counting(execute, table, **options):
         found = content_of(execute, table, **options)

@@ -181,7 +181,10 @@ def test_bad_row_that_is_missing_from_the_datachecks_until_the_copy_begins_is_no
         copy(*arguments, **options)
 
     # A deleted row would leave traces in SQLite's pages.
-    monkeypatch.setattr(datachecks_step, "take_fingerprint", lambda *given: take_fingerprint(*given[:-1], of_rows))
+    def take_rows(settings, run, database, activity, _method):
+        return take_fingerprint(settings, run, database, activity, of_rows)
+
+    monkeypatch.setattr(datachecks_step, "take_fingerprint", take_rows)
     monkeypatch.setattr(datachecks_step, "run_checks", hide_and_check)
     monkeypatch.setattr(databases, "copy", restore_and_copy)
     run = site.run(source, tgt_uri=target.uri)

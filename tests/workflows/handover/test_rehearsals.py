@@ -6,7 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from lockd.workflows.databases import Address
-from lockd.workflows.databases.mysql import rehearsal, schema
+from lockd.workflows.databases.mysql import rehearsal, schema, tables
 from lockd.workflows.jobs import State
 from tests.support import databases
 from tests.support.ports import free_port
@@ -47,6 +47,6 @@ def test_schema_is_rehearsed_for_a_second_target_even_without_datachecks(service
 
 def test_source_definitions_are_read_once_for_the_fingerprint_and_once_for_the_copy(service, mariadb, new_name):
     service.submit(samples.make(mariadb.with_name(new_name()), 3), "h", mariadb.with_name(new_name()))
-    with patch.object(schema, "read_tables", wraps=schema.read_tables) as read:
+    with patch.object(schema, "read_tables", wraps=tables.read_tables) as read:
         assert work(service, "h").state is State.SUCCEEDED
     assert read.call_count == 2
