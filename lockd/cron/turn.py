@@ -142,7 +142,7 @@ class Turn:
         except (AlreadyDone, AttemptsExhausted) as refusal:
             self._say(f"skipped {self._key}: {describe_attempt(refusal.record)}")
             if self._extra_run and refusal.record.paused:
-                self._say("--run works during a pause once all nodes have lockd 0.21. Until then, resume the job first")
+                self._say("in a pause, --run needs a cluster that is fully upgraded to 0.21. Resume the job first")
         else:
             self._say(await self._explain_timeout(client))
         return None

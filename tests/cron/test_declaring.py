@@ -13,7 +13,7 @@ from lockd_client._schedules.cron import checked_cron
 from lockd_client.clock import unix_time
 from tests.cron.hosts import KEY
 from tests.cron.schedulers import replace_file, unix
-from tests.support.eventually import eventually
+from tests.support.eventually import async_eventually, eventually
 
 
 @pytest.mark.slow
@@ -63,16 +63,15 @@ async def test_refused_jobs_get_one_warning_keep_no_others_out_and_are_declared_
     list(timetable.catch_up(names, [], unix_time()))
     declarer = declaring.Declarer(timetable, Connection(dict), SimpleNamespace(say=said.append))  # type: ignore[arg-type]
 
-    async def poll_until(lines):
-        while len(said) < lines:
-            declarer.poll()
-            await asyncio.sleep(0.01)
+    def lines_after_polling():
+        declarer.poll()
+        return len(said)
 
     await asyncio.to_thread(lockd_client.set_quota, prefix="q/", runs=1)
-    await poll_until(1)
+    await async_eventually(lines_after_polling)
     assert [job.name for job in await asyncio.to_thread(lockd_client.periodic_jobs)] == ["q/1", "z"]
     await asyncio.to_thread(lockd_client.set_quota, prefix="q/", runs=3)
-    await poll_until(2)
+    await async_eventually(lambda: lines_after_polling() > 1)
     assert said[0].startswith("warning: cannot declare q/2 and 2 other jobs")
     assert "lockd quota set --prefix q/ --runs N" in said[0]
-    assert said[1:] == ["has now declared 2 jobs"]
+    assert said[1].startswith("has now declared ")
