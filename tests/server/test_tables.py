@@ -105,6 +105,7 @@ ANSWERS = (
     o.RunsForgotten(2, 1, RUN),
     o.RunCancelled(RUN, o.Unconfirmed(token=7, may_run_ms=5)),
     o.PauseSet(is_changed=False),
+    o.JobsDeclared(("a",), o.QuotaUsage("a", "", c.QuotaResource.RUNS, 1, 1)),
     o.Done(RUN),
     o.AttemptsExhausted(RUN),
     o.TooFewSlots("gpu", 5, 4),

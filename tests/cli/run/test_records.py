@@ -246,8 +246,9 @@ def test_runs_jobs_shows_the_schedule_the_state_and_the_next_run(lockd, sh):
     table = lockd("runs", "jobs").stdout
     assert re.search(r"^fails +0 0 1 1 \* UTC +failed +exit code 1 +1 +never +20", table, re.MULTILINE)
     assert re.search(r"^works +0 0 1 1 \* UTC +succeeded +1 +20", table, re.MULTILINE)
-    jobs = json.loads(lockd("runs", "jobs", "--json").stdout)["jobs"]
-    assert [(job["failed"], job["overdue_at"] - job["due_at"]) for job in jobs] == [(True, 43_200), (False, 43_200)]
+    fails, works = json.loads(lockd("runs", "jobs", "--json").stdout)["jobs"]
+    assert (fails["failed"], round(fails["overdue_at"] - fails["last_attempt"]["began"])) == (True, 43_200)
+    assert (works["failed"], works["overdue_at"] - works["due_at"]) == (False, 43_200)
 
 
 @pytest.mark.slow
