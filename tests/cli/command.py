@@ -61,7 +61,7 @@ FOLDERS = os.pathsep.join([str(ROOT), *(str(Path(package.__path__[0]).parent) fo
 """The PYTHONPATH with which a subprocess finds these tests and the packages under test."""
 
 CLI_MODULES = (
-    "tests.cli.stacks",
+    "tests.cli.program",
     "lockd_client.client",
     "lockd.cli.commands.run",
     "lockd.run.execution",

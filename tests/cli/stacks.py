@@ -1,30 +1,19 @@
 """Shows where a hung `lockd` subprocess is stuck, by having it dump its Python stacks to a file on a signal."""
 
 import contextlib
-import faulthandler
 import os
-import signal
 import sys
 import tempfile
 from pathlib import Path
 
 import psutil
 
+from tests.cli.program import ASKED, FILE
 from tests.support.eventually import eventually
 
 DUMP_TIMEOUT_S = 5.0
-ASKED = signal.SIGTRAP  # No program under test handles this signal.
-FILE = "LOCKD_TEST_STACKS"
-MAIN = "from tests.cli.stacks import main; main()"
+MAIN = "from tests.cli.program import main; main()"
 """The program that a subprocess runs instead of `lockd`, so that its stacks can be dumped."""
-
-
-def main() -> None:
-    if FILE in os.environ:  # It is popped, so the command of `lockd run` does not inherit it.
-        faulthandler.register(ASKED, open(os.environ.pop(FILE), "w"))  # noqa: SIM115  # must stay open
-    from lockd.cli import main as lockd
-
-    lockd()
 
 
 class Stacks:
