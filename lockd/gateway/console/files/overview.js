@@ -79,7 +79,7 @@ function attentionLine(job) {
     running: () => `running${failed ? " again" : ""} for ${duration(node.unixMs - lastAttempt.beganUnixMs)}`,
     stopping: () => ["cancelled ", byWhom(lastAttempt.cancelled)],
     cancelled: () => ["cancelled ", byWhom(lastAttempt.cancelled)],
-    failed: () => whyFailed(lastAttempt) ?? "failed",
+    failed: () => whyFailed(lastAttempt) ?? (stateOf(job) !== "failed" && "failed"),
   };
   const when = overdue ? `since ${briefMoment(overdueUnixMs)}` : briefMoment(lastAttempt.beganUnixMs);
   const details = [when, what[stateOf(lastAttempt)]?.()].filter(Boolean);
