@@ -42,7 +42,8 @@ def reference(file: FileDescriptor) -> str:
     lines += [f"## Shared messages and enums{f' of the {qualifier} service' if qualifier else ''}", ""]
     for message in shared:
         lines += _message(message, "###")
-    for enum in file.enum_types_by_name.values():
+    nested = (enum for message in file.message_types_by_name.values() for enum in message.enum_types)
+    for enum in (*file.enum_types_by_name.values(), *nested):
         lines += _enum(enum)
     return "\n".join(lines)
 
