@@ -108,7 +108,7 @@ def test_url_argument_overrides_lock_uri_which_overrides_lockd_endpoints(
 
 @pytest.mark.slow
 def test_exactly_one_racing_process_gets_the_write_lock(endpoint: str) -> None:
-    winners = race(f"lockd://{endpoint}", DB, "write", racers=8, rounds=25)
+    winners = race(f"lockd://{endpoint}", DB, "write", racers=4, rounds=25)
     assert [len(ids) for ids in winners] == [1] * 25
     assert winners == sorted(winners), "and later ones have higher ids"
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import httpx
+import pytest
 from axe_playwright_python.sync_playwright import Axe  # type: ignore[import-untyped]  # it ships no types
 from playwright.sync_api import Browser, Locator, Page, Route, ViewportSize, expect, sync_playwright
 
@@ -30,6 +31,9 @@ ODD_NAMES = (
     "x" * 512,
 )
 """These names must appear as text, and must not widen a page."""
+
+PRESENTATION = pytest.mark.long("only checks how a page presents what the API's tests cover")
+"""A page costs seconds of CPU time. The gate keeps the tests of what a page sends, permits or must not show."""
 
 PHONE: ViewportSize = {"width": 390, "height": 844}
 

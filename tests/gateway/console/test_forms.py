@@ -9,7 +9,18 @@ import pytest
 from playwright.sync_api import Browser, Page, expect
 
 from lockd_client import EventKind, LockdClient
-from tests.gateway.console.browsing import PHONE, Nodes, check, fill, hold_back, looking, lose_response, press, row
+from tests.gateway.console.browsing import (
+    PHONE,
+    PRESENTATION,
+    Nodes,
+    check,
+    fill,
+    hold_back,
+    looking,
+    lose_response,
+    press,
+    row,
+)
 
 pytestmark = pytest.mark.usefixtures("client")
 
@@ -56,6 +67,7 @@ def test_acquire_without_a_response_is_cancelled_and_can_be_repeated(page: Page,
     expect_notice(page, "You hold undone.")
 
 
+@PRESENTATION
 def test_acquire_keeps_its_input_after_a_failure_and_says_that_it_waits(page: Page, node: Nodes) -> None:
     token = node.post("lock", name="busy", owner="bob")["token"]
     open_acquire(page, "busy")
@@ -71,6 +83,7 @@ def test_acquire_keeps_its_input_after_a_failure_and_says_that_it_waits(page: Pa
     expect(page.get_by_text("No locks are held.")).to_be_visible()
 
 
+@PRESENTATION
 def test_closing_a_form_during_its_submission_still_reports_the_outcome(page: Page) -> None:
     page.goto("/ui/quotas")
     press(page, "Set a size…")
@@ -124,6 +137,7 @@ def test_name_that_the_page_has_filled_in_is_not_trimmed(page: Page, client: Loc
     assert client.IsLocked("spaced ")
 
 
+@PRESENTATION
 def test_mistake_in_a_search_replaces_its_results(page: Page, client: LockdClient) -> None:
     client.Lock("shown")
     page.goto("/ui/locks")
@@ -135,6 +149,7 @@ def test_mistake_in_a_search_replaces_its_results(page: Page, client: LockdClien
         expect(row(page, "shown")).to_be_hidden()
 
 
+@PRESENTATION
 def test_period_in_the_future_is_refused_in_the_words_of_the_form(page: Page) -> None:
     page.goto("/ui/report")
     page.get_by_label("Period", exact=True).select_option(label="Custom")
@@ -204,6 +219,7 @@ def test_release_is_offered_only_where_it_is_a_normal_release(page: Page, client
     assert client.history("iced/").entries[0].end is EventKind.RELEASED
 
 
+@PRESENTATION
 def test_list_keeps_its_page_until_that_becomes_empty(page: Page, node: Nodes, client: LockdClient) -> None:
     for number in range(50):
         client.Lock(f"many/{number}")
@@ -221,6 +237,7 @@ def test_list_keeps_its_page_until_that_becomes_empty(page: Page, node: Nodes, c
     expect(page.get_by_text("No scheduled jobs were found.")).to_be_hidden()
 
 
+@PRESENTATION
 def test_page_says_that_its_data_is_old_while_a_response_is_late(page: Page) -> None:
     """The request never times out here, because its failure would also make the page say so."""
     page.add_init_script("AbortSignal.timeout = () => new AbortController().signal")
@@ -234,6 +251,7 @@ def test_page_says_that_its_data_is_old_while_a_response_is_late(page: Page) -> 
     expect(page.locator("#health")).to_be_visible()
 
 
+@PRESENTATION
 def test_one_slow_response_does_not_delay_the_next_poll(page: Page) -> None:
     page.goto("/ui/sessions")
     expect(page.get_by_text("No sessions")).to_be_visible()
@@ -327,6 +345,7 @@ def test_closing_a_session_records_who_did_it_and_why(page: Page, node: Nodes) -
     expect(page.locator("#history")).to_contain_text("broken by ann: host retired")
 
 
+@PRESENTATION
 def test_page_of_a_lock_shows_the_broken_tree_locks_that_covered_it(page: Page, node: Nodes) -> None:
     def hold() -> str:
         return str(node.post("lock", name="copse/", mode="EXCLUSIVE_TREE", owner="bob")["token"])

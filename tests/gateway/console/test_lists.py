@@ -6,12 +6,13 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from lockd_client import LockdClient
-from tests.gateway.console.browsing import Nodes, row
+from tests.gateway.console.browsing import PRESENTATION, Nodes, row
 from tests.support.night import CULPRIT, CULPRIT_LOCK
 
 pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
 
 
+@PRESENTATION
 def test_console_lock_list_can_be_grouped_sorted_and_filtered_by_owner_substring(page: Page, node: Nodes) -> None:
     for name, owner in (("in/a/1", "zoe@host1:1"), ("in/a/2", "ada@host1:4711"), ("in/b", "bob@host2:2")):
         node.post("lock", name=name, owner=owner, reason=f"needs {name}")
@@ -30,6 +31,7 @@ def test_console_lock_list_can_be_grouped_sorted_and_filtered_by_owner_substring
     expect(names).to_have_text(["in/a/2"])
 
 
+@PRESENTATION
 def test_truncated_console_lock_list_links_to_the_full_list(page: Page, node: Nodes) -> None:
     node.post("lock", wants=[{"name": f"many/{number:02}"} for number in range(60)])
     page.goto("/ui/?prefix=many/")
@@ -39,6 +41,7 @@ def test_truncated_console_lock_list_links_to_the_full_list(page: Page, node: No
     expect(page.locator("#rows th")).to_have_text([f"many/{number}" for number in range(50, 60)])
 
 
+@PRESENTATION
 def test_console_search_for_a_free_lock_links_to_its_history(page: Page) -> None:
     page.goto("/")
     page.get_by_label("Name begins with").fill(CULPRIT_LOCK)
@@ -47,6 +50,7 @@ def test_console_search_for_a_free_lock_links_to_its_history(page: Page) -> None
     expect(page.get_by_role("row", name=CULPRIT)).to_contain_text("40 min")
 
 
+@PRESENTATION
 def test_console_links_a_client_session_to_its_locks(page: Page, node: Nodes) -> None:
     sessions = [node.post("sessions", ttlMs=600_000, owner=owner)["sessionId"] for owner in ("ada@one:1", "bob@two:2")]
     for session in sessions:
@@ -84,6 +88,7 @@ def test_console_can_add_a_quota_show_its_usage_and_remove_it(page: Page, client
     assert client.Lock("limited/b")
 
 
+@PRESENTATION
 @pytest.mark.parametrize(("name", "shown"), [("crowded", 100), (".", 1010)])
 def test_console_shows_every_holder_of_a_lock_that_fills_several_pages(page, client, name, shown) -> None:
     with client.open_session() as session, ThreadPoolExecutor(50) as pool:

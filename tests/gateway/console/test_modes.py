@@ -4,7 +4,7 @@ import httpx
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.gateway.console.browsing import Nodes, row
+from tests.gateway.console.browsing import PRESENTATION, Nodes, row
 from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
@@ -40,6 +40,7 @@ def test_console_lock_page_shows_an_enclosing_tree_lock_and_can_release_it(page:
     expect(page.get_by_text("This lock is free.")).to_be_visible()
 
 
+@PRESENTATION
 def test_history_shows_release_requests_conversions_and_hand_overs(page: Page, node: Nodes) -> None:
     token = node.post("lock", name="index", mode="SHARED", owner="web", ttlMs=600_000)["token"]
     page.goto("/ui/lock?name=index")

@@ -19,6 +19,7 @@ from lockd.workflows.databases import Address, stalls
 from lockd.workflows.databases.sqlite import swap, turns
 from lockd.workflows.jobs import State
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.tiers import mostly_long
 from tests.workflows.handover import samples, sqlite_users
 from tests.workflows.handover.samples import CORE
 from tests.workflows.handover.sqlite_users import GENES
@@ -76,7 +77,7 @@ def in_use(target: Address, journal: str) -> Iterator[None]:
     assert result["wrong"] == []
 
 
-@pytest.mark.parametrize("journal", JOURNALS)
+@pytest.mark.parametrize("journal", mostly_long(JOURNALS, in_gate=2))
 def test_handovers_and_rollbacks_beside_readers_and_writers_never_damage_or_mix_the_target(service, journal):
     target = make(Path(service.target.path), "first", journal)
     shapes = itertools.cycle(itertools.product([4096, 1024, 8192], ["WAL", "DELETE"]))

@@ -23,6 +23,7 @@ from lockd.workflows.serving.main import handover_service
 from lockd.workflows.steps import Failed, Run, Step, current_run
 from lockd_client import LockdClient
 from tests.cli.handovers import WHO, run
+from tests.support.tiers import mostly_long
 from tests.workflows.handover import samples
 from tests.workflows.handover.ensembl import Ensembl, serving
 from tests.workflows.inline import run_job
@@ -211,8 +212,15 @@ def test_trying_again_has_the_effect_of_one_clean_handover(release, undisturbed,
     assert release.cli("bulk", "-", *WHO, input=release.source).startswith("exists")
 
 
-@pytest.mark.parametrize("second", ["before dispatch", "after one event"])
-@pytest.mark.parametrize("way", ["retry", "bulk"])
+THIRD_ATTEMPTS = [
+    ("before dispatch", "retry"),
+    ("after one event", "bulk"),
+    ("before dispatch", "bulk"),
+    ("after one event", "retry"),
+]
+
+
+@pytest.mark.parametrize(("second", "way"), mostly_long(THIRD_ATTEMPTS, in_gate=2))
 def test_third_attempt_completes_what_two_attempts_have_left(release, undisturbed, second, way):
     first = release.start("bulk")
     assert release.work("after metadata") is State.FAILED

@@ -69,6 +69,7 @@ SCHEMES = {
 }
 CASES = [f"{server}-{scheme}" for server, schemes in SCHEMES.items() for scheme in schemes]
 ON_SERVERS = [f"{server}-{schemes[0]}" for server, schemes in SCHEMES.items() if server != "sqlite"]
+IN_GATE = ["sqlite-sqlite", *ON_SERVERS, "mariadb-mariadb"]
 
 TEXTS = (
     "a",
@@ -136,9 +137,9 @@ def uris(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     return uri_of
 
 
-@pytest.fixture(params=[pytest.param(case, marks=REPETITION if "+" in case else ()) for case in CASES])
+@pytest.fixture(params=[pytest.param(case, marks=() if case in IN_GATE else REPETITION) for case in CASES])
 def case(request: pytest.FixtureRequest) -> str:
-    """Returns a server and a URI scheme. The gate runs the schemes that name a driver in only one test."""
+    """Returns a server and a URI scheme. The gate runs the other spellings of a scheme in only one test."""
     return str(request.param)
 
 

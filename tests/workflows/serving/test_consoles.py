@@ -21,7 +21,7 @@ from playwright.sync_api import Browser, Locator, Page, Route, expect
 
 from lockd.workflows.databases import Address, exists
 from lockd_client import LockdClient
-from tests.gateway.console.browsing import PHONE, browser, check, looking, nodes, split_words
+from tests.gateway.console.browsing import PHONE, PRESENTATION, browser, check, looking, nodes, split_words
 from tests.support import forking
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import ROOT
@@ -236,6 +236,7 @@ def test_retry_that_is_submitted_again_after_a_lost_response_runs_the_job_once_m
     assert example.events.get(path).text.count("Retry requested") == 1
 
 
+@PRESENTATION
 def test_form_that_is_closed_during_its_submission_gives_its_outcome_in_a_notice(handovers, example):
     held: list[Route] = []
     handovers.route("**/v1/handovers", lambda route: held.append(route))
@@ -276,6 +277,7 @@ def test_additional_fields_reach_the_process_exactly_or_are_refused(events, exam
     assert json.loads(example.jobs("numbers")[0]["output"]["stdout"])["n"] == [2**53 - 1, 0.1, 1e30]
 
 
+@PRESENTATION
 def test_event_form_is_offered_only_once_its_types_have_loaded(events):
     events.route("**/v1/types", lambda route: route.abort())
     events.reload()
@@ -307,6 +309,7 @@ def test_refused_retry_gives_the_reason(events, example):
     expect(error(events)).to_have_text(re.compile(r"^Endless \S+ has not failed; only a failed or cancelled job"))
 
 
+@PRESENTATION
 @pytest.mark.parametrize(("type", "state"), [("fail", "FAILED"), ("endless", "RUNNING")])
 def test_deleting_a_job_leads_to_the_list_without_it(events, example, type, state):
     example.run(type, "deleted", state)
@@ -320,6 +323,7 @@ def test_deleting_a_job_leads_to_the_list_without_it(events, example, type, stat
     expect(link).to_have_count(0)
 
 
+@PRESENTATION
 def test_deleting_a_job_that_ended_while_the_dialog_was_open_says_so_and_keeps_the_filter(events, example):
     path = example.run("endless", "late", "RUNNING")
     events.get_by_label("Genome").fill("late")
@@ -388,6 +392,7 @@ def test_page_of_a_job_that_is_gone_says_so_and_a_repeated_deletion_succeeds(eve
     expect(notice(events)).to_contain_text("gone · fail had already been deleted.")
 
 
+@PRESENTATION
 def test_handover_form_explains_mistakes_in_its_own_words(handovers, example):
     fields = example.source("mistaken")
     hand_over(handovers, fields | {"Target": ""})
@@ -516,6 +521,7 @@ def test_queued_job_is_found_by_its_species_and_links_to_the_job_ahead(events, e
         example.events.delete(path).raise_for_status()
 
 
+@PRESENTATION
 def test_list_shortens_the_uris_in_a_message(events):
     def serve_one_job(route: Route) -> None:
         job = {"process": "dump", "id": "1", "state": "FAILED", "waitsFor": [], "waitsForLocks": [], "createdMs": "0"}
@@ -525,6 +531,7 @@ def test_list_shortens_the_uris_in_a_message(events):
     expect(events.locator(".excerpt")).to_have_text("…/mus_core_1_1 is gone")
 
 
+@PRESENTATION
 def test_mistaken_filter_gives_a_message_and_no_old_rows(handovers, events, example):
     for release in ("e100", "99999999999", "0"):
         handovers.get_by_label("Release").fill(release)
@@ -539,6 +546,7 @@ def test_mistaken_filter_gives_a_message_and_no_old_rows(handovers, events, exam
     expect(events.locator("#trouble")).to_be_hidden()
 
 
+@PRESENTATION
 def test_list_says_which_jobs_it_could_not_read(events):
     events.route("**/v1/jobs?*", lambda route: route.fulfill(json={"jobs": [], "missing": "the pipeline timed out"}))
     expect(events.get_by_text("This list is not complete: the pipeline timed out")).to_be_visible()
@@ -572,6 +580,7 @@ def test_example_handover_of_the_api_documentation_succeeds_in_the_folder_of_the
     eventually(lambda: example.handovers.get(newest).json()["handovers"][0]["state"] == "SUCCEEDED")
 
 
+@PRESENTATION
 def test_api_documentation_breaks_no_word_on_a_phone(handovers):
     handovers.set_viewport_size(PHONE)
     handovers.goto("/apidocs")
