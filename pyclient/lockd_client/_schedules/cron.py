@@ -160,6 +160,10 @@ def checked_cron(expression: object, zone: str | tzinfo | None) -> CronSchedule:
     if not isinstance(expression, str):
         raise wrong_type("cron", "a str", expression)
     text = " ".join(expression.split())
+    return _parse_cached(text, zone) if zone is None or isinstance(zone, str) else _parse(text, zone)
+
+
+def _parse(text: str, zone: str | tzinfo | None) -> CronSchedule:
     if len(text) > EXPRESSION_MAX:
         raise InvalidArgument(f"cron has {len(text)} characters; the limit is {EXPRESSION_MAX}")
     fields = _NAMES.get(text, text).split()
@@ -176,6 +180,10 @@ def checked_cron(expression: object, zone: str | tzinfo | None) -> CronSchedule:
     except CronSimError:  # Each field is valid, but none of the months has such a day.
         raise schedule._never_matches() from None
     return schedule
+
+
+_parse_cached = lru_cache(maxsize=64)(_parse)
+"""A crontab's line is checked twice. A tzinfo cannot be a key, because some are not hashable."""
 
 
 def _matches(fields: str) -> tuple[object, ...]:
