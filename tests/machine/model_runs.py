@@ -99,8 +99,8 @@ class ModelRuns(ModelQuotas):
                 and (job.is_retrying or job.last.until_ms > 0)
             )
             begun = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying, declared="")
-            if self.is_v14 and not (job and job.last.attempts):
-                from_start = replace(begun, expected=t.Due(self.now, self.wall_ms, due.allowance_ms))
+            if self.is_v14 and (job is None or job.declared):
+                from_start = replace(begun, expected=t.Due(self.now, self.wall_ms, expected.allowance_ms))
                 begun = min([from_start, begun] if job else [from_start], key=self.overdue_at)
             self.jobs[name] = begun
         if waiter.schedule and self.scalars.version >= 13:

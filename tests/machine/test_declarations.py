@@ -167,3 +167,20 @@ def test_invalid_declaration_is_kept_out_of_the_log(change):
 def test_too_many_declarations_are_kept_out_of_the_log():
     assert not validation_error(declare(*[DAILY] * DECLARATIONS_MAX))
     assert validation_error(declare(*[DAILY] * (DECLARATIONS_MAX + 1)))
+
+
+@pytest.mark.parametrize("edits", [[MONTHLY], [MONTHLY, MONTHLY._replace(schedule="@daily")]])
+def test_run_overrules_a_declaration_that_expected_it_later(edits):
+    m = Machine()
+    succeed(m, m.hold("a", **daily("sun")))
+    m.run(declare(*edits))
+    token = m.hold("a", **daily())
+    assert overdue_at(m) == 12 * HOUR_MS
+    succeed(m, token)
+    assert overdue_at(m) == 36 * HOUR_MS
+
+
+def test_first_run_keeps_its_declared_allowance_if_the_next_run_has_a_shorter_one():
+    m = declared()
+    m.run(lock("a", once=c.Once("mon", 3 * DAY_MS), schedule=c.Schedule("@daily", DAY_MS, 88, 5)), at=HOUR_MS)
+    assert overdue_at(m) == 13 * HOUR_MS
