@@ -160,7 +160,9 @@ async def test_lock_that_is_being_broken_lasts_for_its_ttl_after_a_refused_exten
     async with serving() as (node, redis):
         await redis("SET", "k", "v", "NX", "EX", 600)
         await start_break(node, "k")
-        assert await redis(*extension) in (0, None)
+        for _ in range(2):  # Programs ignore the result of a plain extension, so only an error can tell them.
+            reply = await redis(*extension)
+            assert reply == 0 if extension[0].startswith("EVAL") else reply.startswith("-REFUSED the lock is being")
         assert await redis("GET", "k") not in (b"v", None)
         for release in script("release", "k", "v"), ("DEL", "k"), ("PEXPIRE", "k", 0):
             assert await redis(*release) == 0
@@ -171,7 +173,7 @@ async def test_lock_without_a_timeout_is_released_even_after_a_break_has_refused
     async with serving() as (node, redis):
         await redis("SETNX", "k", "v")
         await start_break(node, "k")
-        assert await redis("EXPIRE", "k", 600) == 0
+        assert "is being broken" in await redis("EXPIRE", "k", 600)
         assert await redis("GET", "k") == b"v"
         assert await redis(*script("release", "k", "v")) == 1
 
