@@ -20,11 +20,11 @@ _PLACEHOLDER = re.compile(r"[:=](?:\*+|xxxxx)(?=[@&;]|$)")
 """What libraries such as SQLAlchemy, Celery and Go's net/url print in place of a password."""
 _CONNECTION_STRING = re.compile(
     r"""
-    (?: (?<![^\s'"])                                        # The field begins a word,
-      | (?<![\w-])(?=password=[^\s;]+[\s;]+\w[\w ]{0,64}=)  # or another follows, as in migrate/Password=x;Server=db.
+    (?: \w=[^=]*\s                                                        # Another field comes before it,
+      | (?<![\w-])(?=password=(?:'[^']*'|[^\s;]+)[\s;]+\w[\w ]{0,64}=)    # or after it: db/Password=x;Server=db.
     )
-    password[ ]*=[ ]*
-    (?!(?:\*+|xxx|xxxxx|''|"")?(?:[\s;]|$))                 # psycopg2 prints xxx in place of a password.
+    password=
+    (?!(?:\*+|xxx|xxxxx|''|"")?(?:[\s;]|$))                               # psycopg2 prints xxx in its place.
     """,
     re.IGNORECASE | re.VERBOSE,
 )
@@ -42,6 +42,8 @@ USER = re.compile(r"://([^:/\[\n]{0,256}):")
 NO_PASSWORD = re.compile(r"\d{0,5}(?:[/\s,;)'\"]|[.:](?:\s|$)|$)")  # a port, or a colon that ends a clause
 # In a report of a wait or a deadlock, a database's lock name is followed by an owner, such as ann@web1:812.
 _LOCK_BEFORE_OWNER = re.compile(r"\d{1,5}/[^\s@]*(?:, held by | -> )")
+# After a port, an @ in a later field's password ends no login. The whole field is masked instead.
+_PORT_BEFORE_FIELD = re.compile(rf"\d{{1,5}}(?=[/;?])[^@\s]*[?&;]\w{{0,20}}{KEYWORD}=", re.IGNORECASE)
 _BEFORE_SERVER = re.compile(rf"@(?={HOST}(?:[/?]|:\d))")
 _WORD = re.compile(r"\S*")
 _QUOTED = r"""(?:"(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*')"""
@@ -119,7 +121,7 @@ def _password_length(text: str, user: re.Match[str]) -> int:
     start = user.end()
     next_url = text.find("://", start)
     rest = text[start:] if next_url < 0 else text[start:next_url]
-    if _LOCK_BEFORE_OWNER.match(rest):
+    if _LOCK_BEFORE_OWNER.match(rest) or _PORT_BEFORE_FIELD.match(rest):
         return 0
     has_space = " " in user[1]
     looks_harmless = has_space or NO_PASSWORD.match(rest) is not None

@@ -75,7 +75,7 @@ def _is_json(text: str) -> bool:
 def has_password(value: Any) -> bool:
     """Returns whether a string, or JSON-like data, may contain a password."""
     if isinstance(value, Mapping):
-        return any(_is_secret(key, each) or has_password([key, each]) for key, each in value.items())
+        return any((_is_secret(key, each) and each != MASK) or has_password([key, each]) for key, each in value.items())
     if isinstance(value, list | tuple):
         return any(map(has_password, value))
     return isinstance(value, str) and find_password(value, or_guess=True) is not None

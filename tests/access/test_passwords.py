@@ -47,14 +47,15 @@ def test_password_is_found_wherever_its_url_begins(name):
         "Server=db;Pwd=S3CRET",
         "Password=S3CRET;Server=db",
         "migrate/Password=S3CRET;User ID=app",
-        "password=S3CRET",
+        "password='S3 CRET' host=db",
         "host=db password=S3CRET",
         "migrate/password=S3CRET host=db",
-        "host=db password = 'S3 CRET' dbname=shop",
+        "host='my db' password='S3 CRET'",
     ],
 )
 def test_password_is_found_in_a_query_or_a_connection_string(name):
     assert find_password(name) is Form.FIELD
+    assert "CRET" not in mask_text(name)
 
 
 @pytest.mark.parametrize(
@@ -86,6 +87,8 @@ async def test_advice_of_a_refusal_fits_the_form_of_the_password(name, advice, f
         "reset-password/ann;step=2",
         "reset-password=ann step=2",
         "users/password=expired",
+        "reset password=true",
+        "update password = 1",
         "has_password=1 host=db",
         "host=db password=xxx dbname=shop",
         "host=db password=***",

@@ -65,6 +65,7 @@ def test_fields_named_like_a_password_are_masked() -> None:
     event = {"db": {"-pass": "pw", "dbPassword": 1234, "password": ""}, "qc_pass": "yes"}
     assert mask_passwords(event) == {"db": {"-pass": "***", "dbPassword": "***", "password": ""}, "qc_pass": "yes"}
     assert has_password([event])
+    assert not has_password(mask_passwords(event))
     assert not has_password({"db": {"password": ""}, "qc_pass": "yes", "port": 1})
 
 
