@@ -8,14 +8,17 @@ import shlex
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from contextvars import copy_context
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from lockd.workflows import databases, handover, subprocesses
 from lockd.workflows.databases import changes, stalls
+from lockd.workflows.databases.mysql import exclusive
 from lockd.workflows.databases.sqlite import live
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
 from lockd.workflows.databases.sqlite.live import InUse
@@ -25,7 +28,7 @@ from lockd.workflows.handover.steps import metadata
 from lockd.workflows.jobs import WrongState, claims
 from lockd.workflows.jobs.locks import JobLocks, LocksLost
 from lockd.workflows.serving.event_messages import job_message
-from lockd.workflows.steps import Failed, Stopped
+from lockd.workflows.steps import Failed, Stopped, TryAgain, current_run
 from lockd.workflows.subprocesses import CommandResult
 from lockd_client import LockdClient, PermissionDenied, Unavailable
 from lockd_client.proto import event_pb2 as pb
@@ -280,6 +283,24 @@ def test_job_awaits_the_outcome_of_a_swap_that_is_running_when_its_command_ends(
         site.meanwhile = iter([begin])
         job = site.work(site.submit(), end)
     assert job.state is (State.FAILED if has_happened else State.COMPLETE)
+
+
+def test_rename_that_gives_up_waiting_for_a_reader_leaves_no_record(mariadb, new_name, lockd_client, monkeypatch):
+    source, target = (samples.make(mariadb.with_name(new_name()), genes) for genes in (4, 3))
+    databases.copy(source, target, "h1")
+    monkeypatch.setattr(exclusive, "TABLE_WAIT_S", 1)
+    monkeypatch.setattr(exclusive, "IN_USE_S", 1)
+    with closing(JobLocks(lockd_client, "handover:h1", lambda: None)) as locks:
+        run: Any = SimpleNamespace(spec={}, lockd=None, recording=locks.recording, lease_remaining=lambda: 600)
+        context = copy_context()
+        context.run(current_run.set, run)
+        with databases.connected(target) as reader:
+            reader.exec_driver_sql("SELECT * FROM gene")
+            with pytest.raises(TryAgain, match="others are using it"):
+                context.run(databases.replace, target, "h1")
+        eventually(lambda: not changes.changes_of(lockd_client, target))
+        context.run(databases.replace, target, "h1", content="new")
+    assert changes.content_after(changes.changes_of(lockd_client, target)) == "new"
 
 
 def test_change_that_outlasts_its_jobs_locks_is_not_recorded_as_a_success(lockd_client):
