@@ -70,7 +70,7 @@ def hand_over(reader: Reader) -> None:
     dump.write_text("")
     output = reader.follow(blocks("workflows/handover.md", "Submit a database", "console")[0])
     assert "Datachecks passed" in output
-    assert "has the new content; 1 event sent" in output
+    assert "got the new content; 1 event sent" in output
     eventually(lambda: dump.read_text() == GENES)
 
 

@@ -305,7 +305,6 @@ def _summary(message: str, source: str, target: str) -> str:
     for uri, name in ((source, "the source"), (target, "the target")):
         if uri:
             message = re.sub(rf"{re.escape(uri)}(?![\w-]|\.\w)", name, message)
-    message = message.replace(" has the new content", " got the new content")  # It may be gone by now.
     return re.sub("^Handover (failed|successful): ", "", message)
 
 

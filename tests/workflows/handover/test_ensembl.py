@@ -154,7 +154,7 @@ def test_handover_calls_each_ensembl_service_in_the_format_of_that_services_own_
     assert databases.exists(former)
     assert f"Kept {former}: this service's records do not show that {TARGET} supersedes it" in run.messages
     assert run.messages[-1] == (
-        f"Handover successful: {services.target} has the new content; 1 event sent (new_genebuild)"
+        f"Handover successful: {services.target} got the new content; 1 event sent (new_genebuild)"
     )
     assert not any(services.server.password in message for message in run.messages)
 
@@ -248,7 +248,7 @@ def test_handover_keeps_the_copied_database_if_the_event_service_refuses_its_eve
     services.events.errors = [(404, ""), (400, '{"error": "unknown genome"}')]
     reason = services.fails(run)
     assert reason.startswith(
-        f"{services.target} has the new content, but its event new_genebuild of homo_sapiens was not sent: the event"
+        f"{services.target} got the new content, but its event new_genebuild of homo_sapiens was not sent: the event"
     )
     assert reason.endswith("/jobs answered 400: unknown genome")
     assert genes(services.target) == 3

@@ -26,7 +26,7 @@ def test_sqlite_handover_copies_the_database_and_reports_each_step(site):
         ("INFO", f"No datachecks are set up (dc_uri), starting copy of {run.spec['src_uri']}"),
         ("INFO", f"Copying complete: {site.target()}"),
         ("INFO", "Metadata load complete"),
-        ("INFO", f"Handover successful: {site.target()} has the new content; {NO_EVENTS}"),
+        ("INFO", f"Handover successful: {site.target()} got the new content; {NO_EVENTS}"),
     ]
 
 

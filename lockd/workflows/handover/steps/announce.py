@@ -26,7 +26,7 @@ def send_events(settings: Settings, run: Run) -> None:
         outcome = _send(settings, run, plan, events)
     if plan.has_metadata:
         announcements.finish(settings.metadata_store, run.job_id)
-    run.report(f"Handover successful: {plan.target} has the new content; {outcome}")
+    run.report(f"Handover successful: {plan.target} got the new content; {outcome}")
 
 
 def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -> str:
@@ -46,7 +46,7 @@ def _send(settings: Settings, run: Run, plan: Plan, events: Collection[Event]) -
             answer = call(service, "POST", service.jobs, body)
         except Failed as error:
             name = f"{event.type} of {event.genome}"
-            raise Failed(f"{plan.target} has the new content, but its event {name} was not sent: {error}") from None
+            raise Failed(f"{plan.target} got the new content, but its event {name} was not sent: {error}") from None
         announcements.mark_sent(settings.metadata_store, plan.target, event)
         memory.event_jobs = [*memory.event_jobs, *_jobs_in(answer, event, settings.events)]
     sent = [event for event in events if event.is_sent or event.type not in skipped]

@@ -55,13 +55,12 @@ function show({ handover, reports, successor, cannotRetry: obstacle }) {
 function answer(handover, successor) {
   const { state, step, endedMs } = handover;
   const when = endedMs !== "0" && [" ", ago(endedMs)];
-  const message = handover.message.replace(" has the new content", " got the new content"); // It may be gone by now.
   const where = !hasEnded(state) && step ? [" Step: ", said(step), "."] : "";
   return [
     h("p", {}, stateBadge(state), where, when),
     progress(handover),
     successor && succession(successor),
-    h("p", {}, waitsFor(handover, blockerLink) ?? reported(message)),
+    h("p", {}, waitsFor(handover, blockerLink) ?? reported(handover.message)),
   ];
 }
 
