@@ -212,6 +212,8 @@ class Workflow:
     The job's locks are still held. Like a step, it is restarted after a crash or a transient error. It may return
     sentences for the job's final report.
     """
+    rollback_needs_slot: bool = True
+    """False for a rollback that only adds to the final report, so that a cancellation waits for no other job."""
     at_once: int = 4
     lanes: Mapping[str, float] = field(default_factory=dict)
     """The most jobs of each lane that one process runs at a time. See Slots for how lanes share `at_once`."""

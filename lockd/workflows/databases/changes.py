@@ -5,7 +5,7 @@ A database has these names there (ADR 0057):
 
     STEM/RANDOM       a run record for each swap, rollback and drop. It is written just before the change, its lock is
                       held during the change, and it is taken back if the change is known not to have happened
-    STEM.unsettled    a run record that exists from before a swap until its content is final or has been rolled back
+    STEM.unsettled    a run record that exists from before a swap or a drop until that is final or has been rolled back
     STEM.readers      a lock that the running jobs of events share, only so that a handover can name them
 
 A handover never waits for any of them, and they do not meet the locks that programs take on the database.
@@ -87,7 +87,10 @@ def changing(database: Address, content: str) -> Iterator[Withdraw]:
 
 
 def unsettle(database: Address) -> None:
-    """Keeps the jobs of events from starting on a database until settle(), even if this worker dies. Raises Stopped."""
+    """Keeps the jobs of events from starting on a database until settle(). Raises Stopped.
+
+    Once the handover has swapped its copy in, that holds even while no worker is running it.
+    """
     run = current_run.get()
     if run and run.lockd:
         _write_unsettled(run, run.lockd, database)
@@ -153,6 +156,13 @@ def content_after(changes: Sequence[Change]) -> str | None:
             swapper = change.handover
         content = new if change.is_certain or new == content else None
     return content
+
+
+def may_roll_back(changes: Sequence[Change], handover: str) -> bool:
+    """Returns whether a handover that has not settled a database may have content in it."""
+    if all(each.handover != handover for each in changes):
+        return False
+    return not (changes[-1].content == DROPPED or (changes[-1].content == RESTORED and changes[-1].is_certain))
 
 
 def unsettled_record(database: Address) -> tuple[str, str]:

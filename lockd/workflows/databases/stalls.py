@@ -129,10 +129,11 @@ def _blame_events(wait: Wait, readers_of: Callable[[Address], Sequence[str]]) ->
     processes = readers_of(wait.server)
     if not processes:
         return ""
+    tool = "lsof or fuser" if wait.server.engine == "sqlite" else "SHOW PROCESSLIST"
     return (
-        f"it is in use, and an event is running {' and '.join(processes)} on it. Let that query finish, or cancel the "
-        f"event's job, which `lockd event list {processes[0]} --state running` shows. {_GOES_ON}, unless another "
-        "program is using the database too"
+        f"it is in use, probably by {' or '.join(processes)}, which an event is running: see `lockd event list "
+        f"{processes[0]} --state running`. The job continues by itself once that query has ended. If it is another "
+        f"program's, {tool} shows which"
     )
 
 

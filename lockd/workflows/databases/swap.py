@@ -19,12 +19,11 @@ All functions raise Failed or TryAgain on errors.
 
 import hashlib
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Protocol
 
 from lockd.workflows.databases import changes
 from lockd.workflows.databases.address import Address
-from lockd.workflows.databases.connections import exists, tables
+from lockd.workflows.databases.connections import exists
 from lockd.workflows.databases.fingerprint import Fingerprint, digest
 from lockd.workflows.databases.fingerprinting import fingerprint_of
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat, OnProgress, Progress, ignore_progress
@@ -34,7 +33,6 @@ from lockd.workflows.databases.mysql.schema import Schema, read_schema
 from lockd.workflows.databases.preflight import CopyOptions, Preflight, check_copy, pairing_problem
 from lockd.workflows.databases.sqlite import copy as sqlite_copy
 from lockd.workflows.databases.sqlite import swap as sqlite_swap
-from lockd.workflows.steps import Failed, Stopped, TryAgain
 
 DEFAULT_OPTIONS = CopyOptions()
 type Check = Callable[[], None]
@@ -164,25 +162,16 @@ def drop(database: Address, check: Check = lambda: None) -> bool:
     """Drops a database, and returns whether it existed. `check` is called right before, and may raise to keep it."""
     if not exists(database):
         return False
-    before = _parts_of(database)
     check()
-    with changes.changing(database, changes.DROPPED) as withdraw:
-        try:
-            if database.engine == "sqlite":
-                sqlite_swap.drop(database, check)
-            else:
-                exclusive.drop_database(database, check)
-        except Failed, Stopped, TryAgain:
-            with suppress(Failed, TryAgain):
-                if exists(database) and _parts_of(database) == before:
-                    withdraw()
-            raise
+    changes.unsettle(database)  # Otherwise one job after another could keep it in use.
+    try:
+        if database.engine == "sqlite":
+            sqlite_swap.drop(database, check)
+        else:
+            exclusive.drop_database(database, check)
+    finally:
+        changes.settle(database)
     return True
-
-
-def _parts_of(database: Address) -> list[str]:
-    """Returns the tables of a database on a server, whose drop can stop halfway. That of a file cannot."""
-    return [] if database.engine == "sqlite" else tables(database)
 
 
 class _Engine(Protocol):

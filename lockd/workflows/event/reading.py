@@ -24,7 +24,7 @@ from lockd_client import LockdClient, LockdError, PermissionDenied, Unavailable
 WATCH_INTERVAL_S: Final = 2.0
 OUTCOME_POLL_S: Final = 0.5
 ABANDONED_AFTER_S: Final = 600.0
-"""A job waits this long for a handover that no worker is running."""
+"""A job waits this long for a handover that has swapped its copy in, and that no worker is running."""
 
 
 class Reading:
@@ -137,8 +137,11 @@ class Reading:
         assert self._database
         while True:
             found = self._changes()
-            handover = _changer(found) or changes.unsettled_by(self._client, self._database)
-            if handover or found == self._changes():  # A whole swap may have passed between the first two reads.
+            handover = changes.unsettled_by(self._client, self._database)
+            if handover and not (changes.may_roll_back(found, handover) or self._has_worker(handover)):
+                handover = ""  # It was interrupted before it had changed anything.
+            handover = _changer(found) or handover
+            if handover or found == self._changes():  # A whole swap may have passed between these reads.
                 return found, handover
 
     def _wait_for(self, handover: str) -> None:
@@ -150,7 +153,7 @@ class Reading:
             with suppress(Unavailable):
                 if self._snapshot()[1] != handover:
                     return True
-                if self._client.holders(job_lock_prefix("handover") + handover):
+                if self._has_worker(handover):
                     last_seen = time.monotonic()
                 elif time.monotonic() - last_seen >= ABANDONED_AFTER_S:
                     raise Failed(self._abandonment(handover))
@@ -159,13 +162,16 @@ class Reading:
         owner = f"handover:{handover}"
         self._run.wait_until(is_over, owner, f"Waiting for {owner} to finish changing {self._database}")
 
+    def _has_worker(self, handover: str) -> bool:
+        return bool(self._client.holders(job_lock_prefix("handover") + handover))
+
     def _abandonment(self, handover: str) -> str:
         assert self._database
         forget = shlex.join(["lockd", "runs", "forget", *changes.unsettled_record(self._database)])
         return (
             f"{self._process.name} was not started, because handover:{handover} may yet roll {self._database} back, "
             f"and no worker has run that handover for {duration(ABANDONED_AFTER_S)}. Let it finish, or hand the "
-            f"database over again, and then retry this job. To accept the present content instead, use `{forget}`"
+            f"database over again, and then retry this job. An admin can accept the present content with `{forget}`"
         )
 
     def _patiently[T](self, read: Callable[[], T]) -> T:

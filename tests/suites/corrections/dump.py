@@ -9,10 +9,11 @@ import os
 import random
 import sqlite3
 import sys
-import time
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
+
+from tests.support.eventually import sleep_in_real_time
 
 PAUSE_MAX_S = 0.8
 BUSY_S = 600
@@ -46,11 +47,11 @@ def main() -> None:
     if is_in_transaction:
         cursor.execute("BEGIN")
     genes = version_of(cursor, "gene")
-    time.sleep(random.uniform(0, PAUSE_MAX_S))
+    sleep_in_real_time(random.uniform(0, PAUSE_MAX_S))
     while not is_in_transaction and Path(sys.argv[1]).with_name("hold").exists():
-        time.sleep(0.1)
+        sleep_in_real_time(0.1)
     transcripts = version_of(cursor, "transcript")
-    time.sleep(random.uniform(0, PAUSE_MAX_S))
+    sleep_in_real_time(random.uniform(0, PAUSE_MAX_S))
     note("end", genes, transcripts)
 
 

@@ -99,7 +99,7 @@ def wait_for(condition) -> None:
 @contextmanager
 def made(folder: Path, engine: str) -> Iterator[Site]:
     """Starts lockd, both services and any database server, and stops them afterwards."""
-    command = [sys.executable, dump.__file__, str(folder / "journal")]
+    command = [sys.executable, "-m", dump.__name__, str(folder / "journal")]
     with ExitStack() as stack:
         cluster = stack.enter_context(running(folder / "lockd", 1))
         (folder / "events.json").write_text(json.dumps({"new_assembly": ["dump"], "other": ["dump"]}))

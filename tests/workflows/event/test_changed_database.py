@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
 from contextvars import copy_context
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -194,6 +195,16 @@ def test_command_that_was_cut_off_starts_again_only_on_the_same_content(site, ge
     assert site.runs == runs
 
 
+@pytest.mark.parametrize("repetitions", [0, 1, 4])
+def test_command_that_0_20_has_left_in_any_of_its_five_runs_ends_with_one_more(site, jobs, repetitions):
+    (change,) = changes.changes_of(site.events.lockd, site.target)
+    version = {"change": change.name, "since": time.time()}
+    job = site.submit()
+    jobs.annotate("event", job.task, version=version, repetitions=repetitions, starts=repetitions + 1, under_way=True)
+    assert site.dump(job=job).state is State.COMPLETE
+    assert site.runs == [3]
+
+
 def test_command_that_a_lost_lock_cuts_off_is_reported_as_interrupted(site, jobs):
     job = site.dump(raising(LocksLost()))
     assert messages(jobs, job)[-1].startswith(f"Interrupted, because {claims.LOCKS_LOST}")
@@ -222,7 +233,7 @@ def test_stalled_handover_names_the_process_that_is_running_on_its_target(site, 
 
     seen = []
     site.dump(lambda: seen.append(explain()))
-    assert "an event is running list on it" in seen[0]
+    assert "probably by list, which an event is running" in seen[0]
     assert explain() == ""
 
 
@@ -285,22 +296,30 @@ def test_job_awaits_the_outcome_of_a_swap_that_is_running_when_its_command_ends(
     assert job.state is (State.FAILED if has_happened else State.COMPLETE)
 
 
-def test_rename_that_gives_up_waiting_for_a_reader_leaves_no_record(mariadb, new_name, lockd_client, monkeypatch):
+@pytest.mark.parametrize(
+    ("change", "content"),
+    [(partial(databases.replace, token="h1", content="new"), "new"), (databases.drop, changes.DROPPED)],
+)
+def test_statement_that_gives_up_waiting_for_a_reader_leaves_no_record(
+    mariadb, new_name, lockd_client, monkeypatch, change, content
+):
     source, target = (samples.make(mariadb.with_name(new_name()), genes) for genes in (4, 3))
     databases.copy(source, target, "h1")
     monkeypatch.setattr(exclusive, "TABLE_WAIT_S", 1)
     monkeypatch.setattr(exclusive, "IN_USE_S", 1)
     with closing(JobLocks(lockd_client, "handover:h1", lambda: None)) as locks:
-        run: Any = SimpleNamespace(spec={}, lockd=None, recording=locks.recording, lease_remaining=lambda: 600)
+        run: Any = SimpleNamespace(
+            spec={}, lockd=None, recording=locks.recording, lease_remaining=lambda: 600, is_halted=bool
+        )
         context = copy_context()
         context.run(current_run.set, run)
         with databases.connected(target) as reader:
             reader.exec_driver_sql("SELECT * FROM gene")
             with pytest.raises(TryAgain, match="others are using it"):
-                context.run(databases.replace, target, "h1")
+                context.run(change, target)
         eventually(lambda: not changes.changes_of(lockd_client, target))
-        context.run(databases.replace, target, "h1", content="new")
-    assert changes.content_after(changes.changes_of(lockd_client, target)) == "new"
+        context.run(change, target)
+    assert changes.content_after(changes.changes_of(lockd_client, target)) == content
 
 
 def test_change_that_outlasts_its_jobs_locks_is_not_recorded_as_a_success(lockd_client):
@@ -322,13 +341,9 @@ def test_job_fails_if_a_new_assembly_drops_its_database_and_cannot_be_retried(si
 
 
 def test_job_succeeds_if_its_database_is_superseded_but_kept_because_it_is_in_use(site, monkeypatch):
-    monkeypatch.setattr(sqlite_swap, "drop", raising(InUse()))
-
-    def supersede() -> None:
-        site.hand_over(4, samples.CORE[:-1] + "9")
-        eventually(lambda: len(changes.changes_of(site.events.lockd, site.target)) == 1)
-
-    assert site.dump(supersede).state is State.COMPLETE
+    monkeypatch.setattr(live, "delete", raising(InUse()))
+    assert site.dump(lambda: site.hand_over(4, samples.CORE[:-1] + "9")).state is State.COMPLETE
+    assert changes.unsettled_by(site.events.lockd, site.target) == ""
 
 
 # ---- the start of a job
@@ -363,6 +378,20 @@ def test_command_waits_for_a_handover_that_was_interrupted_after_its_swap(site):
     interrupt_after_swap(site)
     assert site.work(site.submit(), idle, lambda: site.resume("h2")).state is State.COMPLETE
     assert site.runs == [4]
+
+
+def test_command_waits_for_a_blocked_swap_only_while_a_worker_runs_the_handover(site, monkeypatch):
+    def stop_while_blocked(*_arguments: object, **_options: object) -> None:
+        site.work(job)
+        raise Stopped
+
+    job = site.submit()
+    monkeypatch.setattr(live, "overwrite", stop_while_blocked)
+    site.hand_over(4)
+    assert site.service.job("h2").state == "QUEUED"
+    assert messages(site.events.jobs, job)[-1] == f"Waiting for handover:h2 to finish changing {site.target}"
+    assert site.work(job).state is State.COMPLETE
+    assert site.runs == [3]
 
 
 def test_job_fails_without_a_run_if_nobody_goes_on_with_such_a_handover(site, lockd_client, monkeypatch):

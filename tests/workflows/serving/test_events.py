@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -11,8 +12,10 @@ from lockd.serving.http.openapi.document import document
 from lockd.workflows.event import Events
 from lockd.workflows.jobs import Level
 from lockd.workflows.jobs.store import add_report
+from lockd.workflows.serving.health import ServiceHealth
 from lockd.workflows.serving.main import event_service
 from lockd.workflows.serving.rest_events import API
+from lockd.workflows.steps import Failed
 from lockd_client.proto import event_pb2 as pb
 from tests.gateway.openapi import references
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
@@ -55,6 +58,19 @@ def test_jobs_are_found_by_a_part_of_their_genome_and_by_any_uri_of_their_databa
             assert {job["event"]["genome"] for job in found} == {"mus_musculus"}
         for query in ({"genomeContains": "mus", "genome": "mus"}, {"database": "mus"}):
             assert (await service.http.get("/v1/jobs", params=query)).status_code == 400
+
+    run(test)
+
+
+def test_job_that_cannot_be_retried_says_why(run: Callable[..., None], monkeypatch) -> None:
+    async def test(service: Service) -> None:
+        job = (await service.http.post("/v1/jobs", json={"event": EVENT | {"type": "listed"}})).json()["jobs"][0]
+        path = f"/v1/jobs/list/{job['id']}"
+        (await service.http.post(f"{path}/cancel", json={})).raise_for_status()
+        monkeypatch.setattr(ServiceHealth, "problem", "")
+        assert (await service.http.get(path)).json()["job"]["cannotRetry"] == ""
+        monkeypatch.setattr("lockd.workflows.event.service.check_runnable", Mock(side_effect=Failed("it is gone")))
+        assert (await service.http.get(path)).json()["job"]["cannotRetry"] == "it is gone"
 
     run(test)
 

@@ -17,6 +17,7 @@ from typing import Any
 import pymysql
 
 from lockd.workflows.databases.address import Address
+from lockd.workflows.databases.changes import DROPPED, changing
 from lockd.workflows.databases.connections import quoted
 from lockd.workflows.databases.interruption import current_scope, interrupting
 from lockd.workflows.databases.mysql.connection import Execute, first_column, open_session
@@ -117,4 +118,16 @@ def drop_database(database: Address, check: Callable[[], None]) -> None:
     """Drops a database if it exists, once nobody is using it. Raises Failed or TryAgain."""
     run = current_run.get()
     with interrupting(run.is_halted) if run else nullcontext(), open_session(database.location, write=True) as execute:
-        Session(execute, database, check)(f"DROP DATABASE IF EXISTS {quoted(database.name)}")
+        session = Session(execute, database, check)
+        session.retrying(lambda: _try_to_drop(session, database))
+
+
+def _try_to_drop(session: Session, database: Address) -> None:
+    """Makes one attempt, which leaves a record for events unless it ends while it waits for the tables."""
+    with changing(database, DROPPED) as withdraw:
+        try:
+            session.once(f"DROP DATABASE IF EXISTS {quoted(database.name)}")
+        except (InUse, pymysql.err.Error) as error:
+            if isinstance(error, InUse) or error.args[0] == _INTERRUPTED:  # lockd kills only a DROP that is waiting.
+                withdraw()
+            raise
