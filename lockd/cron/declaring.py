@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import cache
 
-from lockd.cron.connection import Connection, describe_error
+from lockd.cron.connection import Connection, describe_error, known_jobs
 from lockd.cron.log import Log
 from lockd.cron.timetable import Due, Timetable
 from lockd.wording import counted
-from lockd_client import AsyncLockdClient, InvalidArgument, LockdError, Unsupported
+from lockd_client import AsyncLockdClient, InvalidArgument, LimitReached, LockdError, PermissionDenied, Unsupported
 from lockd_client._rpc import runs
 from lockd_client._schedules.cron import CronSchedule, Occurrence
 from lockd_client._schedules.run_spec import KEEP_MAX_S, shortened
@@ -73,16 +73,32 @@ class Declarer:
 
 
 async def _send(client: AsyncLockdClient, upcoming: Sequence[Due]) -> dict[str, str]:
-    """Declares some jobs, and returns why the cluster has refused each one that it has."""
+    """Declares some jobs, and returns the reason for each one that is refused. Those must not keep the others out."""
     following = cache(CronSchedule.next)  # Many jobs share a schedule.
     try:
         flow = runs.declare_jobs([_declaration(due, following) for due in upcoming])
         return await client._transport.run(flow)  # noqa: SLF001 - this call is not public
-    except InvalidArgument as error:  # One bad name must not keep the others out.
+    except InvalidArgument as error:
         if len(upcoming) == 1:
             return {upcoming[0].job.name: str(error)}
         half = len(upcoming) // 2
         return await _send(client, upcoming[:half]) | await _send(client, upcoming[half:])
+    except (PermissionDenied, LimitReached) as error:
+        names = [due.job.name for due in upcoming]
+        passing = await _unaffected(client, error, names)
+        problems = dict.fromkeys(names, describe_error(error))
+        if not 0 < len(passing) < len(names):
+            return problems
+        rest = await _send(client, [due for due in upcoming if due.job.name in passing])
+        return {name: problem for name, problem in problems.items() if name not in passing} | rest
+
+
+async def _unaffected(client: AsyncLockdClient, error: PermissionDenied | LimitReached, names: list[str]) -> set[str]:
+    """Returns the names that the access token covers or, if a limit was reached, those that need no room."""
+    if isinstance(error, LimitReached):
+        return {job.name for job in await known_jobs(client, names)}
+    prefixes = (await client.status()).prefixes
+    return {name for name in names if name.startswith(prefixes)}
 
 
 def _declaration(due: Due, following: Callable[[CronSchedule, int], Occurrence]) -> runs.Declaration:

@@ -101,7 +101,8 @@ class Scheduler:
         self._carry_out(self._timetable.advance(unix_time(), has_new_zone=self._zone != before))
         if self._timetable.undecided and (self._catching_up is None or self._catching_up.done()):
             self._catching_up = asyncio.create_task(self._catch_up())
-        self._declarer.poll()
+        if self._has_reached_cluster:
+            self._declarer.poll()
 
     def _carry_out(self, decisions: Iterable[Due | Note]) -> None:
         for each in decisions:

@@ -10,7 +10,6 @@ from lockd.wording import duration
 from lockd_client import PeriodicJob, RunRecord
 from lockd_client._schedules.cron import Occurrence
 from lockd_client._schedules.other_schedules import differs, label_in
-from lockd_client._schedules.run_spec import shortened
 
 ON_TIME_S = 60
 """A run that is at most this late is started even if catching up is turned off."""
@@ -76,11 +75,8 @@ class Timetable:
             self._entries[job.name] = entry
 
     def take_undeclared(self) -> list[Due]:
-        """Returns the next run of each job that the cluster must be told about, and counts that as done.
-
-        A job first awaits `catch_up()`, which needs to see what the cluster knew before.
-        """
-        entries = [entry for entry in self._entries.values() if not (entry.is_declared or entry.earlier)]
+        """Returns the next run of each job that the cluster must be told about, and counts that as done."""
+        entries = [entry for entry in self._entries.values() if not entry.is_declared]
         for entry in entries:
             entry.is_declared = True
         return [Due(entry.job, entry.next) for entry in entries]
@@ -128,17 +124,12 @@ class Timetable:
         self, entry: _Entry, time: Occurrence, known: PeriodicJob | None, now: float
     ) -> Iterator[Due | Note]:
         job, is_recent = entry.job, now - time.moment <= self._catch_up
-        if known is None:
+        if known is None or not known.last_attempt.attempts:  # Until now, the system's cron may have run it.
             if is_recent:
-                yield Note(job, f"{time.key} is not caught up on, because the cluster has never seen this job")
+                yield Note(job, f"{time.key} is not caught up on, because the cluster has never seen this job run")
             return
         last, success = known.last_attempt, known.last_success
-        has_run, is_same_schedule = last.attempts > 0, known.schedule == shortened(job.schedule.label)
-        if not has_run and not (is_same_schedule and known.due_at and known.due_at <= time.moment):
-            if is_recent:
-                yield Note(job, f"{time.key} is not caught up on, because the job was not expected to run then")
-            return
-        is_edited = has_run and differs(job.schedule, last)
+        is_edited = differs(job.schedule, last)
         if success and _settles(success, job, time):
             return
         # After an edit, the last attempt stands for the nearest time of the new schedule.

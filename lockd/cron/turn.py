@@ -193,8 +193,10 @@ class Turn:
         if self._job.overlaps:
             return f"{text}. --overlap must be set on all hosts"
         cancel_line = self._services.suggest("runs cancel", self.name, f"{shlex.quote(holder.key)} --reason WHY")
+        pause_line = self._services.suggest("runs pause", self.name, "--for 1h --reason WHY")
         return (
-            f"{text}. If it is stuck, stop it with `{cancel_line}`, and add --time-limit to the job's comment. "
+            f"{text}. If it is stuck, keep the next run from starting with `{pause_line}`, stop it with "
+            f"`{cancel_line}`, and add --time-limit to the job's comment. "
             "Add --overlap only if several runs may safely work at once"
         )
 

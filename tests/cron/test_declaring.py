@@ -9,31 +9,39 @@ from lockd.cron import declaring
 from lockd.cron.connection import Connection
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.timetable import Timetable
+from lockd_client import AsyncLockdClient
 from lockd_client._schedules.cron import checked_cron
 from lockd_client.clock import unix_time
 from tests.cron.hosts import KEY
 from tests.cron.schedulers import replace_file, unix
+from tests.support.cluster import running
 from tests.support.eventually import async_eventually, eventually
 
 
+def loaded(names, expression="@yearly"):
+    timetable, schedule = Timetable(0), checked_cron(expression, "UTC")
+    jobs = [CrontabJob(name=name, line=1, schedule=schedule, command="") for name in names]
+    list(timetable.replace(jobs, unix_time()))
+    return timetable
+
+
 @pytest.mark.slow
-def test_loaded_job_is_listed_follows_an_edit_and_is_caught_up_on_only_from_its_first_time(hosts, lockd_client):
+def test_loaded_job_is_listed_follows_an_edit_and_is_not_caught_up_on_before_it_has_run(hosts, lockd_client):
     def listed():
         return [(job.name, job.state, job.schedule, job.due_at) for job in lockd_client.periodic_jobs()]
 
     replace_file(hosts.crontab, "# lockd: a\n55 2 * * * echo $LOCKD_RUN_KEY >> starts\n")
     first = hosts.start()
     eventually(lambda: listed() == [("a", "not_yet_run", "55 2 * * *", unix("2024-01-02T02:55"))])
-    second = hosts.start()
-    second.wait_for("a: 2024-01-01T02:55 is not caught up on, because the job was not expected to run then")
     hosts.write(a="echo $LOCKD_RUN_KEY >> starts")
     eventually(lambda: listed() == [("a", "not_yet_run", "0 4 * * *", unix(KEY))])
 
     assert first.stop() == 0
-    assert second.stop() == 0
     hosts.reach("2024-01-01T04:05")
-    hosts.start().wait_for(f"a: finished {KEY}")
-    assert hosts.read("starts").split() == [KEY]
+    hosts.start().wait_for(f"a: {KEY} is not caught up on, because the cluster has never seen this job run")
+    hosts.reach("2024-01-02T04:00")
+    hosts.wait_for("a: finished ")
+    assert hosts.read("starts").split() == ["2024-01-02T04:00"]
 
 
 @pytest.mark.slow
@@ -55,12 +63,7 @@ async def test_refused_jobs_get_one_warning_keep_no_others_out_and_are_declared_
     monkeypatch.setenv("LOCKD_ENDPOINTS", lockd_server.endpoint)
     monkeypatch.setattr(declaring, "RETRY_S", 0)
     names = ["q/1", "q/2", "q/3", "mysql://ann:secret@db/shop", "z"]
-    timetable, said = Timetable(0), list[str]()
-    schedule = checked_cron("@yearly", "UTC")
-    list(
-        timetable.replace([CrontabJob(name=name, line=1, schedule=schedule, command="") for name in names], unix_time())
-    )
-    list(timetable.catch_up(names, [], unix_time()))
+    timetable, said = loaded(names), list[str]()
     declarer = declaring.Declarer(timetable, Connection(dict), SimpleNamespace(say=said.append))  # type: ignore[arg-type]
 
     def lines_after_polling():
@@ -75,3 +78,17 @@ async def test_refused_jobs_get_one_warning_keep_no_others_out_and_are_declared_
     assert said[0].startswith("warning: cannot declare q/2 and 2 other jobs")
     assert "lockd quota set --prefix q/ --runs N" in said[0]
     assert said[1].startswith("has now declared ")
+
+
+@pytest.mark.slow
+async def test_name_outside_the_prefixes_or_beyond_runs_max_keeps_no_edit_out(tmp_path):
+    auth = {"tokens": ({"name": "admin", "role": "admin"}, {"name": "ci", "role": "lock", "prefixes": ["ci/"]})}
+    with running(tmp_path, 1, tls="none", auth=auth, settings={"limits": {"runs_max": 1}}) as cluster:
+        async with AsyncLockdClient(endpoints=cluster.endpoints(), **cluster.secured.credentials("ci")) as client:
+            assert await declaring._send(client, loaded(["ci/a"]).take_undeclared()) == {}
+            problems = await declaring._send(client, loaded(["typo", "ci/a", "ci/b"], "@daily").take_undeclared())
+            (job,) = await client.periodic_jobs("ci/")
+    assert job.schedule == "@daily UTC"
+    assert problems.keys() == {"typo", "ci/b"}
+    assert "'typo' is outside the prefixes" in problems["typo"]
+    assert "runs_max" in problems["ci/b"]

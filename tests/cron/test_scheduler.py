@@ -199,7 +199,7 @@ def test_restarted_scheduler_makes_up_only_for_a_job_that_the_cluster_knows(host
     second = hosts.start()
     second.wait_for("old: finished 2024-01-04T04:00")
     assert "old: no host ran the times from 2024-01-02T04:00 to 2024-01-03T04:00" in second.lines
-    assert "new: 2024-01-04T04:00 is not caught up on, because the cluster has never seen this job" in second.lines
+    assert "new: 2024-01-04T04:00 is not caught up on, because the cluster has never seen this job run" in second.lines
 
 
 @slow

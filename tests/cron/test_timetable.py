@@ -106,7 +106,7 @@ def test_edited_command_keeps_its_place_and_an_edited_schedule_gets_a_new_one():
 @pytest.mark.parametrize(
     ("time", "jobs", "expected"),
     [
-        ("05T04:10", [], ["2024-01-05T04:00 is not caught up on, because the cluster has never seen this job"]),
+        ("05T04:10", [], ["2024-01-05T04:00 is not caught up on, because the cluster has never seen this job run"]),
         ("05T09:00", [], []),
         ("05T04:10", [known("0 4 * * *", "05T04:00")], []),
         ("05T04:10", [known("0 4 * * *", "04T04:00")], ["start 2024-01-05T04:00"]),
@@ -144,10 +144,8 @@ def test_time_within_a_pause_is_not_caught_up_on_even_if_no_host_asked_for_it(un
     assert said.startswith(expected)
 
 
-def test_job_is_declared_after_catching_up_and_again_only_if_its_schedule_or_allowance_changes():
+def test_job_is_declared_once_and_again_only_if_its_schedule_or_allowance_changes():
     timetable = loaded("0 4 * * *", "01T03:00")
-    assert timetable.take_undeclared() == []
-    list(timetable.catch_up(["a"], [], at("01T03:00")))
     assert told(timetable.take_undeclared()) == ["start 2024-01-01T04:00"]
     list(timetable.replace([job("0 4 * * *", "edited")], at("01T03:00")))
     assert timetable.take_undeclared() == []
@@ -159,7 +157,6 @@ def test_job_is_declared_after_catching_up_and_again_only_if_its_schedule_or_all
 @pytest.mark.parametrize(("expression", "count"), [("0 4 * * *", 0), ("0 5 * * *", 1)])
 def test_job_is_declared_again_after_a_turn_with_its_old_schedule(expression, count):
     timetable = loaded("0 4 * * *", "01T03:00")
-    list(timetable.catch_up(["a"], [], at("01T03:00")))
     timetable.take_undeclared()
     timetable.note_end(job(expression))
     assert len(timetable.take_undeclared()) == count

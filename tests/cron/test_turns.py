@@ -80,6 +80,7 @@ def test_log_recommends_a_break_and_a_time_limit_before_overlap_if_an_earlier_ru
     hosts.reach(NEXT_DAY)
     line = scheduler.wait_for(f"a: did not run {NEXT_DAY}: the run {KEY} by ")
     (holder,) = lockd_server.holders("a")
+    assert line.index("`lockd runs pause a --for") < line.index("`lockd runs cancel")
     assert line.index(f"`lockd runs cancel a {holder.key}") < line.index("--time-limit") < line.index("--overlap")
 
 
