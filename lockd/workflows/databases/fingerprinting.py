@@ -40,8 +40,11 @@ def like(other: Fingerprint) -> Method:
 
 
 def after(checks: Preflight) -> Method:
-    """Returns the quickest method for a source that has just been checked. It does not read the definitions again."""
-    return partial(quickest, schema=checks.schema)
+    """Returns the quickest method for a source that has just been checked.
+
+    It reads the definitions again only after a rehearsal, which takes long enough for them to change.
+    """
+    return quickest if checks.is_rehearsed else partial(quickest, schema=checks.schema)
 
 
 def fingerprint_of(

@@ -9,7 +9,7 @@ from lockd.workflows.databases import Address, BadAddress, fingerprinting
 from lockd.workflows.databases.connections import waiting_briefly
 from lockd.workflows.databases.heartbeat import Activity
 from lockd.workflows.databases.interruption import interrupting
-from lockd.workflows.databases.preflight import check_copy
+from lockd.workflows.databases.preflight import Preflight, check_copy
 from lockd.workflows.databases.stalls import reporting_stalls
 from lockd.workflows.handover import aftermath, order, required_checks
 from lockd.workflows.handover.checks import check_access, check_division, check_replacement
@@ -42,8 +42,8 @@ def _check(settings: Settings, run: Run) -> str:
     run.status(Activity.PREFLIGHT.value)
     check_division(plan)
     has_datachecks = bool(settings.datachecks or OwnChecks.read(settings).applying_to(plan.name))
-    method: fingerprinting.Method = fingerprinting.quickest
     for target in plan.targets:
+        found = Preflight()
         # The copy to the first target begins by creating the schema. A second target's would fail too late.
         rehearse = has_datachecks or target != plan.target
         with suppress(TryAgain):  # a target that is down now is checked again before its copy
@@ -60,8 +60,7 @@ def _check(settings: Settings, run: Run) -> str:
                 drop_unreadable=plan.drop_unreadable,
             )
             found.raise_for_problems(plan.source, target)
-            method = fingerprinting.after(found)
-    return check_data(settings, run, method)
+    return check_data(settings, run, fingerprinting.after(found))
 
 
 def _copy(settings: Settings, run: Run) -> str:

@@ -85,6 +85,21 @@ def test_damage_after_an_early_checksum_is_found(request, copy_slowly, reads, ki
         copy_slowly(plant, engine, request.getfixturevalue(kind))
 
 
+def test_damage_to_an_early_table_is_found_if_it_happens_while_the_rest_is_read(copy_slowly, reads, monkeypatch):
+    read_the_rest = checksums.Checksums._read_the_rest
+
+    def damage_and_read(self):
+        if reads["quick"]:
+            with open_session(self._database) as execute:
+                execute("UPDATE quick SET n = 2")
+            monkeypatch.setattr(checksums.Checksums, "_read_the_rest", read_the_rest)
+        read_the_rest(self)
+
+    monkeypatch.setattr(checksums.Checksums, "_read_the_rest", damage_and_read)
+    with pytest.raises(CopyDiffers, match="table quick has different values"):
+        copy_slowly(lambda _execute: eventually(lambda: reads["quick"]))
+
+
 def test_table_without_a_write_time_is_not_read_early(copy_slowly, reads, monkeypatch):
     next_in, is_idle = checksums._next_in, threading.Event()
 

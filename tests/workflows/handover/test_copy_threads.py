@@ -38,7 +38,7 @@ def test_checksums_of_a_copy_and_its_dispatch_obey_copy_threads(service, mariadb
         service.settings = replace(service.settings, dispatch={"core": web})
         service.submit(samples.make(mariadb.with_name(new_name()), 3), "h", mariadb.with_name(new_name()))
         assert work(service, "h").state is State.SUCCEEDED
-    assert threads == [1, 1, 1]
+    assert set(threads) == {1}
 
 
 def test_checksum_of_a_target_with_another_address_obeys_copy_threads(service, mariadb, new_name, threads):
@@ -49,4 +49,4 @@ def test_checksum_of_a_target_with_another_address_obeys_copy_threads(service, m
         work(service, "second")
         threads.clear()
         assert work(service, "first").state is State.FAILED
-    assert threads == [1, 1]
+    assert set(threads) == {1}

@@ -1,14 +1,16 @@
 """A handover rehearses its schema only where the copy itself would report a refusal too late."""
 
 from dataclasses import replace
-from unittest.mock import patch
+from unittest.mock import DEFAULT, patch
 
 import pytest
 
 from lockd.workflows.databases import Address
 from lockd.workflows.databases.mysql import rehearsal, schema, tables
+from lockd.workflows.databases.mysql.connection import open_session
 from lockd.workflows.jobs import State
 from tests.support import databases
+from tests.support.eventually import eventually
 from tests.support.ports import free_port
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
@@ -28,8 +30,17 @@ def test_schema_is_rehearsed_only_if_a_datacheck_applies(
     checks = tmp_path / "checks.yml"
     checks.write_text(f"- {{name: A, expects: nothing, groups: [{group}], no_rows: SELECT 1 FROM gene LIMIT 0}}")
     service = Service(tmp_path, lockd_client, dc_uri=str(checks))
-    service.submit(samples.make(mariadb.with_name(new_name()), 3), "h", mariadb.with_name(new_name()))
-    job = work(service, "h")
+    source = samples.make(mariadb.with_name(new_name()), 3)
+    with open_session(source) as execute:
+
+        def drop_a_table(*_arguments):
+            execute("DROP TABLE unwanted")  # The fingerprint must not look for it afterwards.
+            return DEFAULT
+
+        execute("CREATE TABLE unwanted (id INT)")
+        rehearse.side_effect = drop_a_table
+        service.submit(source, "h", mariadb.with_name(new_name()))
+        job = work(service, "h")
     service.jobs.database.close()
     assert job.state is State.SUCCEEDED
     assert rehearse.call_count == rehearsals
@@ -46,7 +57,9 @@ def test_schema_is_rehearsed_for_a_second_target_even_without_datachecks(service
 
 
 def test_source_definitions_are_read_once_for_the_fingerprint_and_once_for_the_copy(service, mariadb, new_name):
-    service.submit(samples.make(mariadb.with_name(new_name()), 3), "h", mariadb.with_name(new_name()))
+    source = samples.make(mariadb.with_name(new_name()), 3)
+    eventually(lambda: schema.write_times(source))  # A source that was written this second is read once more.
+    service.submit(source, "h", mariadb.with_name(new_name()))
     with patch.object(schema, "read_tables", wraps=tables.read_tables) as read:
         assert work(service, "h").state is State.SUCCEEDED
     assert read.call_count == 2

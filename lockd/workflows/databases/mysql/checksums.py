@@ -131,8 +131,8 @@ class Checksums:
 
     def finish(self) -> dict[str, Content]:
         """Returns the row count and checksum of each table."""
-        changed = self._changed_tables()
         self._read_the_rest()
+        changed = self._changed_tables()
         miscounted = {name for name, count in self._counts.items() if _total(self._parts[name]).rows != count}
         for name in changed | miscounted:
             self._parts[name] = []
