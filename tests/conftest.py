@@ -36,26 +36,23 @@ for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGQUIT, signal.SIGCHLD):
 
 LONGEST = (
     "bench/test_bench_runs",
-    "cli/run/test_inheritance",
-    "cli/run/test_job_control",
+    "cli/run/",
     "client/adapters/test_distributed_lock_contract",
+    "client/frameworks/",
+    "client/renewal/",
     "client/test_greenlets",
     "client/test_interrupts",
     "client/test_locks",
     "client/test_silence",
-    "compatibility/test_interfaces",
-    "compatibility/test_programs",
-    "compatibility/test_rolling_upgrade",
+    "compatibility/",
     "cron/test_scheduler",
     "docs/runbooks/",
+    "docs/tutorial/",
     "gateway/console/",
+    "integration/",
     "packaging/clients/",
     "suites/",
-    "docs/tutorial/",
-    "workflows/databases/test_mysql_swap",
-    "workflows/event/test_remaining_jobs",
-    "workflows/event/test_workflow",
-    "workflows/jobs/",
+    "workflows/",
 )
 """The slowest files. They start early, because one process runs a whole file and the others would have to wait."""
 
