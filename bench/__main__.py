@@ -23,7 +23,7 @@ BENCHMARKS = {
     "backups": "A backup of very many locks.",
     "startup": "The time that `lockd run x -- true` takes.",
     "crontab": "The start and the memory of 50 jobs that are due at once. About 2 minutes.",
-    "cron-start": "The CPU time for `lockd cron` to start with 1,000 jobs, beside release 0.18. About 3 minutes.",
+    "cron-start": "The CPU time for `lockd cron` to start with 1,000 jobs, beside release 0.20. About 3 minutes.",
     "event-backlog": "The event service with 1,000 jobs in eHive and 10,000 queued. About 7 minutes.",
     "job-lists": "Lists of jobs in histories of 1,000 and 100,000. About 1 minute.",
     "service-start": "Restarts of the workflow services with 180,000 finished jobs. About 2 minutes.",

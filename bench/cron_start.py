@@ -94,7 +94,7 @@ def main() -> None:
     parser = harness.parser(__doc__)
     parser.add_argument("--jobs", type=harness.count, default=1000)
     parser.add_argument("--rounds", type=harness.count, default=5)
-    parser.add_argument("--baseline", default="1fb6998b", help="the commit to compare with; default: release 0.18")
+    parser.add_argument("--baseline", default="f9e45a59", help="a commit from release 0.20 on; default: that release")
     options = parser.parse_args()
     rows: list[list[str]] = []
     with harness.workspace(options.folder) as folder, ExitStack() as stack:
