@@ -376,7 +376,9 @@ def interrupt_after_swap(site: Site) -> None:
 
 def test_command_waits_for_a_handover_that_was_interrupted_after_its_swap(site):
     interrupt_after_swap(site)
-    assert site.work(site.submit(), idle, lambda: site.resume("h2")).state is State.COMPLETE
+    job = site.work(site.submit(), idle)
+    assert site.runs == []
+    assert site.work(job, lambda: site.resume("h2")).state is State.COMPLETE
     assert site.runs == [4]
 
 
