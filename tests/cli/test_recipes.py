@@ -189,7 +189,7 @@ def test_timer_that_catches_up_at_boot_leaves_the_next_run_for_its_time(lockd_se
 
 
 def test_time_limit_example_stops_a_hung_job_and_lets_the_next_host_try(hosts: Hosts) -> None:
-    (command,) = examples.blocks("jobs/schedules.md", "Hung jobs", "sh")
+    (command,) = examples.blocks("jobs/schedules.md", "When a job hangs", "sh")
     hosts.program("report")
     with hosts.starts(command.replace(" 2h ", " 0.2s ")) as hung:
         assert hung.end()[0] == 124
