@@ -11,7 +11,7 @@ from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 
-from kazoo.client import KazooClient
+from kazoo.client import KazooClient  # type: ignore[import-untyped]  # kazoo ships no types
 
 from bench.loops import own_names
 from bench.services import CALL_S, Service

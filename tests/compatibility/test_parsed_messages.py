@@ -77,7 +77,9 @@ async def refusal_of(request) -> Refusal:
 
 def detail_of(refusal: Refusal) -> pb.ErrorDetail:
     """Returns the detail that the node has sent, after checking that the message of a node of 0.20 gives the same."""
-    sent = pb.ErrorDetail.FromString(refusal.trailers["lockd-detail-bin"])
+    trailer = refusal.trailers["lockd-detail-bin"]
+    assert isinstance(trailer, bytes)
+    sent = pb.ErrorDetail.FromString(trailer)
     derived = release_0_20.detail_of(refusal.reason, refusal.message)
     derived.limit = sent.limit if sent.field else derived.limit  # Nothing reads the limit of a range.
     assert derived == sent

@@ -44,6 +44,7 @@ def test_doctor_finds_no_problems_in_a_healthy_cluster():
 def test_doctor_advises_renewal_for_an_expired_certificate(cause: Cause, command: str):
     pem = Pem(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), b"ca", b"cert", b"key")
     failure = failure_of("db1:2080", calls.Status("UNAVAILABLE", sent=False, cause=cause), pem)
+    assert failure.cause is not None
     (finding,) = findings.diagnose((StatusResult("db1:2080", None, "no answer", cause=failure.cause.name),))
     first_advice = finding.do.partition("--cacert")[0]
     assert command in first_advice
@@ -52,6 +53,7 @@ def test_doctor_advises_renewal_for_an_expired_certificate(cause: Cause, command
 def test_doctor_advises_replacing_a_certificate_that_is_too_weak():
     refusal = calls.Status("UNAVAILABLE", "EE_KEY_TOO_SMALL", sent=False, cause=Cause.UNTRUSTED)
     failure = failure_of("db1:2080", refusal, None)
+    assert failure.cause is not None
     (finding,) = findings.diagnose((StatusResult("db1:2080", None, failure.details, cause=failure.cause.name),))
     assert "has a key that is too weak" in finding.what
     assert finding.do.startswith("Replace that certificate")
