@@ -25,7 +25,7 @@ HERE = Path(__file__).resolve().parent
 READ_AT_START = ("PYTHON", "LANG", "LC_", "LD_", "GRPC_", "COVERAGE_")
 """The prefixes of variables that take effect before the fork. Programs that differ in them get separate servers."""
 
-SUPPORTED_OPTIONS = {"cwd", "env", "start_new_session", "stderr", "stdin", "stdout", "text"}
+SUPPORTED_OPTIONS = {"cwd", "env", "process_group", "start_new_session", "stderr", "stdin", "stdout", "text"}
 
 
 class Servers(ExitStack):
@@ -83,17 +83,26 @@ def python(modules: Sequence[str], environment: Mapping[str, str], family: int =
     return [sys.executable, "-I", "-S", str(HERE / "launcher.py"), _servers.address(modules, environment, family)]
 
 
-def start(command: Sequence[str], modules: Sequence[str], *, family: int = 0, **options: Any) -> subprocess.Popen[Any]:
-    """Works like `subprocess.Popen`, but forks a plain `python -c` or `python -m` with these modules imported."""
-    is_plain = tuple(command[:2]) in ((sys.executable, "-c"), (sys.executable, "-m"))
-    if _servers is None or not (modules and is_plain and options.keys() <= SUPPORTED_OPTIONS):
-        return subprocess.Popen(command, **options)
+def can_fork(command: Sequence[str]) -> bool:
+    """Returns whether forking is enabled, and the command is a plain `python -c` or `python -m`."""
+    return _servers is not None and tuple(command[:2]) in ((sys.executable, "-c"), (sys.executable, "-m"))
+
+
+def start(
+    command: Sequence[str], modules: Sequence[str], *, family: int = 0, under: Sequence[str] = (), **options: Any
+) -> subprocess.Popen[Any]:
+    """Works like `subprocess.Popen`, but forks a plain `python -c` or `python -m` with these modules imported.
+
+    `under` is a wrapper that executes its arguments, such as a shell that redirects their output.
+    """
+    if not (modules and can_fork(command) and options.keys() <= SUPPORTED_OPTIONS):
+        return subprocess.Popen([*under, *command], **options)
     launcher = python(modules, options.get("env") or os.environ, family)
     reading, writing = os.pipe()
     with open(reading) as pid:
         with open(writing, "w"):
             process = subprocess.Popen(
-                [*launcher, "--pid-fd", str(writing), *command[1:]], pass_fds=[writing], **options
+                [*under, *launcher, "--pid-fd", str(writing), *command[1:]], pass_fds=[writing], **options
             )
         line = pid.readline()
     assert line, f"the fork server has failed; its launcher wrote {process.communicate()}"

@@ -16,7 +16,8 @@ def main(address: str, *arguments: str) -> None:
         files.append(int(arguments[1]))
         arguments = arguments[2:]
     _signal.signal(_signal.SIGINT, _signal.SIG_IGN)  # Ctrl-C also reaches the program, which decides how to end.
-    group = None if os.getsid(0) == os.getpid() else os.getpgrp()
+    # If this process leads a session or a group, the program gets one of its own.
+    group = None if os.getsid(0) == os.getpid() else 0 if os.getpgrp() == os.getpid() else os.getpgrp()
     server = _socket.socket(_socket.AF_UNIX)
     server.connect(address)
     packed = b"".join(file.to_bytes(4, sys.byteorder) for file in files)

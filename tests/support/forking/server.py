@@ -1,8 +1,10 @@
 """Imports some modules, and then forks a program for each launcher that connects: `server.py LISTENER_FD MODULE...`.
 
-A program runs at the top of this module's stack, so it exits as any other does: with atexit handlers and finalizers.
+A program exits as any other does, except that the interpreter is not torn down. That would copy most of the server's
+memory. So its threads are joined and its atexit handlers run, but the objects that are left get no finalizers.
 """
 
+import atexit
 import gc
 import io
 import marshal
@@ -11,6 +13,7 @@ import select
 import signal
 import socket
 import sys
+import threading
 import time
 from contextlib import suppress
 from importlib import import_module
@@ -115,13 +118,31 @@ def run(option: str, program: str, *arguments: str) -> None:
     exec(compile(source, getattr(module, "__file__", "<string>"), "exec"), vars(module))
 
 
+def exit_quickly(code: int) -> None:
+    """Ends the process. If a standard stream cannot be flushed, it returns, so that Python reports that as usual."""
+    threading._shutdown()  # type: ignore[attr-defined]  # multiprocessing ends its children with the same two calls.
+    atexit._run_exitfuncs()
+    with suppress(OSError):
+        for stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
+            if stream is not None and not getattr(stream, "closed", False):
+                stream.flush()
+        os._exit(code)
+
+
 def main(listener: str, *modules: str) -> None:
     gc.disable()
     for module in modules:
         import_module(module)
     gc.freeze()
     gc.enable()
-    run(*take_over(serve(socket.socket(fileno=int(listener)))))
+    arguments = take_over(serve(socket.socket(fileno=int(listener))))
+    try:
+        run(*arguments)
+    except SystemExit as end:
+        if isinstance(end.code, int | None):
+            exit_quickly(end.code or 0)
+        raise
+    exit_quickly(0)
 
 
 if __name__ == "__main__":

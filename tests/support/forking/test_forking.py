@@ -40,6 +40,9 @@ def result(process):
         "raise KeyboardInterrupt",
         "import __main__; name = 1; print(__main__.name, __package__)",
         "1 / 0",
+        "exit('a message')",
+        "import threading; threading.Thread(target=lambda: (threading.main_thread().join(), print('late'))).start()",
+        "import os; print('lost'); os.dup2(os.open('/dev/full', os.O_WRONLY), 1)",
     ],
 )
 def test_forked_program_has_the_output_and_exit_code_of_a_real_start(code, tmp_path):
@@ -52,7 +55,18 @@ def test_forked_program_has_the_output_and_exit_code_of_a_real_start(code, tmp_p
 def test_program_is_forked_unless_an_option_needs_a_real_start():
     code = "import sys; print('colorsys' in sys.modules)"
     assert result(fork(code)) == (0, "True\n", [])
-    assert result(fork(code, process_group=0)) == (0, "False\n", [])
+    assert result(fork(code, umask=0o22)) == (0, "False\n", [])
+
+
+def test_program_leads_a_process_group_if_its_launcher_does():
+    code = "import os; print(os.getpgrp() == os.getpid())"
+    assert result(fork(code, process_group=0)) == (0, "True\n", [])
+    assert result(fork(code)) == (0, "False\n", [])
+
+
+def test_program_gets_the_arguments_and_streams_that_its_wrapper_adds():
+    shell = ["sh", "-c", 'exec "$@" word >&2', "sh"]
+    assert result(fork("import sys; print(sys.argv[1:])", under=shell)) == (0, "", ["['word']"])
 
 
 @pytest.mark.slow
