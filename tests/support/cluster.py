@@ -34,6 +34,7 @@ GO_PEER_PORT_OFFSET = 10_000
 
 STATUS_WITHIN_S = 0.5
 HEALTH_POLL_S = 0.1  # Each check calls every node, which takes CPU time from those that are still starting.
+LEADER_POLL_S = 0.05
 LOG_LINES = 25
 ELECTIONS_MAX = 20  # A node has an even chance in each election. If it loses this many, it is not campaigning.
 
@@ -252,28 +253,30 @@ class Cluster:
             node = self.nodes[id]
             assert not node.is_running, f"node {id} runs already"
             with node.log.open("ab") as log:
-                node.process = forking.start(
-                    [*self._under(id), *self.command(id)],
-                    NODE_MODULES,
-                    family=id,  # Replicas must agree although their hash seeds differ.
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    cwd=ROOT,
-                    env=self.environment(),
-                    start_new_session=True,  # Ctrl-C in the terminal must reach only the test.
-                )
+                # In a session of its own, the node does not get the test's Ctrl-C.
+                node.process = self._launch(id, stdout=log, stderr=log, start_new_session=True)
 
     def run_until_exit(self, id: int, *options: str) -> subprocess.CompletedProcess[str]:
         """Runs a node that is expected to refuse to start. Its output is returned instead of being added to its log."""
-        return subprocess.run(
-            [*self._under(id), *self.command(id), *options],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            cwd=ROOT,
-            env=self.environment(),
-            timeout=TIMEOUT_S,
+        with self._launch(id, *options, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                stdout, stderr = process.communicate(timeout=TIMEOUT_S)
+            finally:
+                process.kill()
+        return subprocess.CompletedProcess(process.args, process.returncode, stdout, stderr)
+
+    def _launch(self, id: int, *options: str, **how: Any) -> subprocess.Popen[Any]:
+        """Starts a node's process. It is forked if it has no wrapper, or one that only chooses a release's code."""
+        wrapper, environment = self._under(id), self.environment()
+        family = id % 2  # Replicas must agree although their hash seeds differ.
+        if len(wrapper) > 1 and wrapper[0] == "env" and all(word.startswith("PYTHON") for word in wrapper[1:]):
+            environment |= dict(word.split("=", 1) for word in wrapper[1:])
+            paths = [environment.get("PYTHONPATH"), str(ROOT)]  # The fork server is part of today's tests.
+            environment["PYTHONPATH"] = os.pathsep.join(filter(None, paths))
+            wrapper, family = [], 0
+        command = [*wrapper, *self.command(id), *options]
+        return forking.start(
+            command, NODE_MODULES, family=family, stdin=subprocess.DEVNULL, cwd=ROOT, env=environment, **how
         )
 
     def kill(self, *ids: int, with_signal: int = signal.SIGKILL) -> list[int]:
@@ -362,7 +365,7 @@ class Cluster:
         ]
         return max(leading)[1] if leading else None
 
-    def wait_for_leader(self, *ids: int, every_s: float = 0.02) -> int:
+    def wait_for_leader(self, *ids: int, every_s: float = LEADER_POLL_S) -> int:
         """Waits until one of these nodes, or of all, is the leader, and returns its ID. Other nodes are not asked."""
         leader = eventually(lambda: self.leader(ids), every_s=every_s)
         assert leader is not None
