@@ -1,13 +1,14 @@
 """Checks lockd under faults that only the kernel can produce: hosts that vanish, and paths that drop large packets.
 
-Each scenario needs a new network namespace, in which nftables drops packets on the loopback interface:
+Each scenario creates a network namespace, in which nftables drops packets on the loopback interface:
 
-    unshare --net python -m tests.integration.kernel_faults SCENARIO
+    python -m tests.integration.kernel_faults SCENARIO
 """
 
 import asyncio
 import importlib.util
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -41,9 +42,13 @@ LARGE = 4 * PATH_MTU
 
 
 def enter_network() -> None:
-    """Makes the loopback interface behave like Ethernet. It refuses to touch a network that is in use."""
-    if any(interface.isup for interface in psutil.net_if_stats().values()):
-        sys.exit("run this in a new network namespace")
+    """Moves this process into a new network, whose loopback interface behaves like Ethernet."""
+    if user := os.geteuid():
+        group = os.getegid()
+        os.unshare(os.CLONE_NEWUSER)
+        for name, content in (("uid_map", f"0 {user} 1"), ("setgroups", "deny"), ("gid_map", f"0 {group} 1")):
+            Path("/proc/self", name).write_text(content)
+    os.unshare(os.CLONE_NEWNET)
     subprocess.run(["ip", "link", "set", "lo", "mtu", "1500", "gso_max_segs", "1", "up"], check=True)
     subprocess.run(["nft", "table inet test { chain input { type filter hook input priority 0; }; }"], check=True)
 

@@ -1,6 +1,5 @@
-"""Runs each scenario of scenarios.py in a network namespace of its own. They mostly wait, so they run together."""
+"""Runs each scenario of kernel_faults.py in a network namespace of its own. They mostly wait, so they run together."""
 
-import os
 import shutil
 import subprocess
 import sys
@@ -10,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.integration.kernel_faults import SCENARIOS
+from tests.support import forking
 from tests.support.cluster import ROOT
 
 pytestmark = [
@@ -19,13 +19,14 @@ pytestmark = [
     pytest.mark.skipif(not (shutil.which("ip") and shutil.which("nft")), reason="needs iproute2 and nftables"),
 ]
 
+MODULE = "tests.integration.kernel_faults"
+
 Check = Callable[[str], None]
 
 
 @pytest.fixture(scope="module")
 def check() -> Iterator[Check]:
     """Starts all scenarios, and yields a function that waits for one of them and asserts that it has passed."""
-    unshare = ["unshare", "--net", *(["--map-root-user"] if os.geteuid() else [])]
     processes: dict[str, subprocess.Popen[str]] = {}
 
     def has_passed(name: str) -> None:
@@ -34,8 +35,10 @@ def check() -> Iterator[Check]:
 
     with ExitStack() as stack:
         for name in SCENARIOS:
-            command = [*unshare, sys.executable, "-m", "tests.integration.kernel_faults", name]
-            process = subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+            command = [sys.executable, "-m", MODULE, name]
+            process = forking.start(
+                command, [MODULE], cwd=ROOT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+            )
             processes[name] = stack.enter_context(process)
             stack.callback(process.kill)
         yield has_passed
