@@ -13,10 +13,10 @@ from functools import cached_property
 from itertools import batched
 from typing import NamedTuple
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, case, func, select
 
 from lockd.workflows.jobs import tables
-from lockd.workflows.jobs.claims import CANNOT_START, JobRef
+from lockd.workflows.jobs.claims import ENDS_WITH_WARNING, JobRef
 from lockd.workflows.jobs.database import Database
 from lockd.workflows.jobs.rows import COLUMNS, HAS_ENDED, job_of
 from lockd.workflows.jobs.values import Job, State
@@ -40,6 +40,8 @@ class Entry(NamedTuple):
     place: Place
     is_ending: bool
     """True if the job has failed or was cancelled, and only remains to be rolled back."""
+    warning: str = ""
+    """Why a worker could not start the job, if it is queued."""
 
     def is_runnable(self) -> bool:
         """Returns whether this process has the settings for what remains of the job. See Place.obstacle."""
@@ -110,7 +112,7 @@ class Backlog:
         if first := snapshot.ahead_of(entry):
             message = f"Waiting for {first.place.name} to end, which is ahead of it in the queue"
             return replace(job, waits_for=(first.place.name,), message=message)
-        return job if job.message.startswith(CANNOT_START) else replace(job, message="Waiting for a free worker")
+        return replace(job, message=entry.warning or "Waiting for a free worker")
 
     def _refresh(self) -> None:
         known = self._snapshot.entries
@@ -131,10 +133,12 @@ class Backlog:
             self._summary = summary if summary[:3] == self._snapshot.sums() else ()
 
     def _load(self, connection: Connection, numbers: Sequence[int]) -> Iterator[Entry]:
-        query = select(*COLUMNS, _jobs.c.failure).where(~HAS_ENDED)
+        warning = case(((_jobs.c.state == State.QUEUED) & ENDS_WITH_WARNING, _jobs.c.message), else_="")
+        query = select(*COLUMNS, _jobs.c.failure, warning.label("warning")).where(~HAS_ENDED)
         for batch in batched(numbers, BATCH, strict=False):
             for row in connection.execute(query.where(_jobs.c.number.in_(batch))).all():
                 job = job_of(row)
                 place = Place() if job.damage else self._place_of(job.id, job.spec, job.memory)
                 is_ending = job.state is State.CANCELLED or row.failure is not None
-                yield Entry(JobRef(job.number, job.kind, job.id), job.revision, job.state, place, is_ending)
+                ref = JobRef(job.number, job.kind, job.id)
+                yield Entry(ref, job.revision, job.state, place, is_ending, row.warning)

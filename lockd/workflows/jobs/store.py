@@ -24,7 +24,6 @@ from lockd.workflows.passwords import mask_passwords
 PAGE_MAX = 1000
 REPORTS_MAX = 1000  # the most reports that one call of Jobs.reports() returns
 TRIES_MAX = 10
-RETRY_REQUESTED = "Retry requested"  # the start of the report that a retry adds
 REVOKED = -1  # the fence of a job that was taken from its worker; 0 would mean that it never had one
 MAIL = "mail"  # the delivery channel for email; unsent mail is deleted with its job
 
@@ -233,7 +232,7 @@ class Jobs:
             resumed = rewind(job)
             memory = Values(resumed.memory)
             JobMemory(memory).retries = JobMemory.of(job.memory).retries + 1
-            message = f"{RETRY_REQUESTED} by {by}" if by else RETRY_REQUESTED
+            message = f"Retry requested by {by}" if by else "Retry requested"
             update_job(
                 connection,
                 job.number,

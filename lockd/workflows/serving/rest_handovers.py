@@ -33,7 +33,6 @@ from lockd.serving.http.openapi.schemas import (
     schema,
 )
 from lockd.serving.http.routes import Route as ApiRoute
-from lockd.workflows.jobs.store import RETRY_REQUESTED
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.serving import rest
 from lockd.workflows.serving.handovers import HandoverService
@@ -167,16 +166,16 @@ def _read_fields(body: Mapping[str, Any], fields: dict[str, str]) -> None:
 
 
 async def _get(request: CompatRequest) -> Response:
-    """Returns a list of one element: the newest ERROR since the last retry, or else the newest INFO."""
+    """Returns a list of one element: the newest report that is not a warning.
+
+    An ERROR ends a handover, so only the INFO of a retry can follow it.
+    """
     request.query("format")
     found: pb.GetResponse = await request.invoke(SERVICE, "Get", pb.GetRequest(token=_token(request)))
-    retries = [index for index, report in enumerate(found.reports) if report.message.startswith(RETRY_REQUESTED)]
-    reports = found.reports[max(retries, default=0) :]
-    for level in ("ERROR", "INFO"):
-        for report in reversed(reports):
-            if report.level == level:
-                return JSONResponse([_handover_json(found.handover, str(report.id), report.message, report.time_ms)])
-    handover = found.handover
+    handover, reports = found.handover, found.reports
+    for report in reversed(reports):
+        if report.level != "WARN":
+            return JSONResponse([_handover_json(handover, str(report.id), report.message, report.time_ms)])
     # Until its first report, the message of a running handover is only its progress.
     message = "" if handover.state == pb.RUNNING and not reports else handover.message
     return JSONResponse([_handover_json(handover, handover.token, message, handover.created_ms)])
@@ -255,6 +254,7 @@ def _handover_json(handover: pb.Handover, id: str, message: str, at_ms: int) -> 
         "id": id,
         "message": message,
         "current_message": message,
+        "state": pb.State.Name(handover.state),
         "comment": handover.comment,
         "handover_token": handover.token,
         "contact": handover.contact,

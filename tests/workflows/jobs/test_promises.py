@@ -1,5 +1,6 @@
 """Tests that a job learns of the loss of a lock, and that nobody changes a job on outdated knowledge."""
 
+import itertools
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -9,8 +10,9 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.workflows.jobs import DatabaseDown, Level, State, Submission, claims, locks
+from lockd.workflows.jobs.backlog import Backlog
 from lockd.workflows.jobs.locks import JobLocks, LocksLost
-from lockd.workflows.steps import Failed
+from lockd.workflows.steps import Failed, Place
 from lockd_client import LockdClient
 from lockd_client.errors import OutcomeUnknown
 from lockd_client.locks import Lock
@@ -156,6 +158,18 @@ def test_warning_reaches_only_its_queued_job_and_only_once(local_jobs):
         claims.warn_queued(local_jobs.database, claims.JobRef(job.number, job.kind, job.id), "no datachecks")
     assert len(local_jobs.reports("handover", "a")) == 1
     assert ["no datachecks" in local_jobs.get("handover", id).message for id in "ab"] == [True, False]
+
+
+@pytest.mark.slow
+def test_queued_job_shows_why_it_cannot_start_but_not_a_warning_of_its_interrupted_step(jobs, monkeypatch):
+    monkeypatch.setattr("lockd.workflows.jobs.store.now_ms", itertools.count(1).__next__)
+    backlog = Backlog(jobs.database, "handover", lambda *_: Place())
+    claim = running_job(jobs, "a")
+    claim.write({}, [claims.NewReport(Level.WARN, "The server is slow")])
+    claim.write({"state": State.QUEUED})
+    assert backlog.explain(jobs.get("handover", "a")).message == "Waiting for a free worker"
+    claims.warn_queued(jobs.database, claims.JobRef(claim.number, "handover", "a"), "an outage")
+    assert backlog.explain(jobs.get("handover", "a")).message == "Waiting to start: an outage"
 
 
 def test_final_write_whose_reply_was_lost_can_be_repeated_but_nothing_can_follow_it(local_jobs, monkeypatch):

@@ -72,7 +72,7 @@ def test_path_with_a_double_slash_is_accepted(tmp_path: Path) -> None:
     run(go())
 
 
-def test_handover_message_is_the_latest_error_or_else_the_latest_info(tmp_path: Path) -> None:
+def test_handover_message_is_the_latest_report_that_is_not_a_warning(tmp_path: Path) -> None:
     async def go() -> None:
         async with serving(tmp_path) as service:
             token = await submitted(service, tmp_path)
@@ -80,7 +80,8 @@ def test_handover_message_is_the_latest_error_or_else_the_latest_info(tmp_path: 
                 (Level.INFO, "begun", "begun"),
                 (Level.WARN, "slow", "begun"),
                 (Level.ERROR, "Handover failed", "Handover failed"),
-                (Level.INFO, "later", "Handover failed"),
+                (Level.WARN, "no mail", "Handover failed"),
+                (Level.INFO, "retried", "retried"),
             ):
                 service.report(token, level, message)
                 (detail,) = (await service.http.get(f"/handovers/{token}")).json()
