@@ -117,7 +117,7 @@ class PeriodicJob:
         overdue_at: The Unix time at which the job becomes overdue, unless it succeeds before.
         overdue: Whether that time has passed. The cluster measures this without a wall clock.
         schedule: Its cron expression, followed by the time zone if one was given. It is empty with `every`.
-        due_at: The Unix time at which the run after the last attempt is due, or None if the node is too old to say.
+        due_at: The Unix time at which the run after the last attempt is due.
         failed: Whether the last attempt that has ended failed. It stays true while the next one runs.
         paused: Whether the job is paused. It is not overdue meanwhile.
         pause: Its latest pause, which may have ended, or None.
