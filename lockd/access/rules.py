@@ -156,7 +156,7 @@ def check_convert(command: c.Convert, limits: Limits) -> None:
 def check_take_over(command: c.TakeOver, limits: Limits) -> None:
     check_token(command.token)
     if not (command.ttl_ms or command.session):
-        raise invalid("ttl_ms and session_id", "are both missing; a takeover requires one of them")
+        raise invalid("ttl_ms", "and session_id are both missing; a takeover requires one of them")
     if command.heir and not NAME.fullmatch(command.heir):
         raise invalid("heir", f"is not a valid identity: it must be {NAME_RULE}")
     _check_holder(command, limits)

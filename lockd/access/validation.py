@@ -129,7 +129,7 @@ def _check_answered(answered: c.Answered) -> None:
 
 def invalid(field: str, problem: str, limit: str = "") -> Refused:
     """Builds an INVALID_ARGUMENT error from a field's name and the rest of the sentence."""
-    return Refused(Reason.INVALID_ARGUMENT, f"{field} {problem}", limit=limit)
+    return Refused(Reason.INVALID_ARGUMENT, f"{field} {problem}", limit=limit, field=field)
 
 
 def out_of_range(field: str, given: int, rule: str, limit: str = "", *, least: int = 0, most: int) -> Refused:

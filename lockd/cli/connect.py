@@ -143,16 +143,24 @@ def explanation(error: LockdError) -> str:
 
 def _invalid_argument_message(rejection: LockdError) -> str:
     """Rewords the rejection of an argument in terms of the command line, rather than the fields of the protocol."""
+    from lockd_client._arguments import argument_of
+    from lockd_client._rpc.retry import detail_of
+
     context = click.get_current_context()
-    problem = explanation(rejection)
-    problem = re.sub(r"^wants\[(\d+)\]\.name", lambda match: f"lock {int(match[1]) + 1}'s name", problem)
-    problem = re.sub(r"^wants has", "the command has", problem)
-    problem = re.sub(r"^(?=(owner|reason|heir) )", "--", problem)
-    is_about_tls_key = not rejection.endpoints and problem.partition(" ")[0] == "key"  # A node's `key` is the run's.
+    field = detail_of(rejection).field or argument_of(rejection)
+    problem = explanation(rejection).replace(field, _as_typed(field), 1)
+    is_about_tls_key = not rejection.endpoints and field == "key"  # A node's `key` is the run's.
     if context.command.name == "run" and is_given("key") and is_about_tls_key:
         problem += ". --key is for TLS; to run a command once for each key, use --once KEY"
     explained = explain_range(arguments_of(context), rejection, command_name=context.command_path.partition(" ")[2])
     return explained or f"refused, and nothing was changed: {escaped(problem)}"
+
+
+def _as_typed(field: str) -> str:
+    """Returns what the user of the command line calls a field of the protocol."""
+    if found := re.fullmatch(r"wants\[(\d+)\]\.name", field):
+        return f"lock {int(found[1]) + 1}'s name"
+    return {"wants": "the command", "owner": "--owner", "reason": "--reason", "heir": "--heir"}.get(field, field)
 
 
 def _read_cluster_file(path: Path) -> Cluster:

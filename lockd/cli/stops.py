@@ -48,7 +48,9 @@ def noting_wait(hold: Holder) -> Iterator[None]:
 
 def _is_news(record: logging.LogRecord) -> bool:
     """Returns false for the client's own warning about the wait for a holder, which gives advice for Python."""
-    return "stop_within" not in record.getMessage()
+    from lockd_client._runtime.background_log import SLOW_STOP, reason_of
+
+    return reason_of(record) != SLOW_STOP
 
 
 def _describe_wait(hold: Holder) -> str:

@@ -59,6 +59,8 @@ class ReplicaStatus:
     """Whether the last membership change is complete."""
     config_warning: str
     """How cluster.yml and the log disagree about the members, or an empty string."""
+    extra_node: int
+    """The node that cluster.yml names although it is not a member, if `config_warning` is about that, or else 0."""
 
     # -- peers
 

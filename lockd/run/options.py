@@ -159,5 +159,7 @@ def option_name(field: str) -> str:
 
 def split_error(error: InvalidArgument) -> tuple[str, str]:
     """Returns the argument that the client has refused, and the rest of its message, which begins with that name."""
-    argument, _, problem = str(error).partition(" ")
-    return argument, problem
+    from lockd_client._arguments import argument_of
+
+    argument = argument_of(error)
+    return argument, str(error).removeprefix(f"{argument} ")

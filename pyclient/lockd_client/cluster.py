@@ -168,6 +168,7 @@ class Status:
         restored_token: Holds with a fencing token up to this one come from the backup that the cluster was restored
             from. It is 0 unless the node took part in the restore.
         warnings: What needs attention soon, with the kind ``limits``, ``certificates`` or ``disks``.
+        extra_node_id: If `members_complaint` is that `cluster.yml` names a node which is not a member, its ID.
     """
 
     node_id: int
@@ -215,6 +216,7 @@ class Status:
     commit: str = ""
     restored_token: int = 0
     warnings: tuple[Problem, ...] = ()
+    extra_node_id: int = 0
 
 
 class Role(StrEnum):

@@ -37,7 +37,7 @@ _HANDOVERS = "handovers"
 _MAIL = re.compile(r"[^@\s]+@[^@\s]+\.[^@\s]+")
 _DATABASE = re.compile(r"(mysql|mariadb)(\+\w+)?://[^/]+/[^/?]+(\?.*)?|sqlite(\+\w+)?:///.+", re.IGNORECASE | re.DOTALL)
 _SERVER = re.compile(r"(mysql|mariadb)(\+\w+)?://[^/]+/", re.IGNORECASE)
-_FAILED = re.compile(r"failed|problems")
+_SUMMARIES = {"SUCCEEDED": "success", "FAILED": "failed", "CANCELLED": "failed"}
 
 
 class HandoverClient:
@@ -95,7 +95,7 @@ class HandoverClient:
 
         Raises InvalidArgument for a request that submit_handover() would refuse.
         """
-        from lockd_client.proto.handover_pb2 import SubmitRequest  # No other method needs protobuf.
+        from lockd_client.proto.handover_pb2 import SubmitRequest  # Most methods do not need protobuf.
 
         _check(spec)
         # A submission ignores unknown fields, but this route refuses them.
@@ -161,15 +161,15 @@ class HandoverClient:
         `handovers` is the result of `list_handovers()`. Each database name maps to `success`, `failed` or `in
         progress`.
         """
+        from lockd_client._rpc import release_0_20  # It imports protobuf, which most methods do not need.
+
         summary: dict[str, str] = {}
         for handover in handovers:
             name = _name(str(handover["src_uri"]))
             if handover["contact"] != email or name in summary:
                 continue
-            message = str(handover.get("current_message", ""))
-            summary[name] = "failed" if _FAILED.search(message) else "in progress"
-            if summary[name] != "failed" and "successful" in message:
-                summary[name] = "success"
+            state = handover.get("state") or release_0_20.handover_state(str(handover.get("current_message", "")))
+            summary[name] = _SUMMARIES.get(state, "in progress")
             _log.info("Handover %s - %s : %s", handover["handover_token"], name, summary[name])
         return summary
 

@@ -94,7 +94,7 @@ def test_long_wait_for_a_holder_gives_no_advice_for_python(lockd_server, lockd_c
     break_hold = LockdClient.break_hold
 
     def slow_break(client, token, **options):
-        logging.getLogger("lockd_client").warning("still waiting. Break the hold with stop_within=0")
+        logging.getLogger("lockd_client").warning("pass stop_within=0", extra={"lockd_reason": "SLOW_STOP"})
         logging.getLogger("lockd_client").warning("a node is unreachable")
         options["stop_within"] = 0
         return break_hold(client, token, **options)

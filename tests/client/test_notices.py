@@ -137,6 +137,9 @@ def test_long_break_says_once_what_it_waits_for(lockd_server, lockd_client, brea
     assert lockd_server.client().break_hold(lock.token, reason="dead", stop_within=0)  # The log advises this.
     assert answer.result(TIMEOUT_S).confirmed is False
     assert caplog.text.count("still waiting") == 1
+    assert [vars(each).get("lockd_reason") for each in caplog.records if "still waiting" in each.message] == [
+        "SLOW_STOP"
+    ]
 
 
 @pytest.mark.slow

@@ -69,8 +69,7 @@ def test_doctor_reports_nodes_waiting_to_be_added():
         Member(node_id=id, part="votes" if id == 1 else "waits", address="", connected=True) for id in PLACES
     )
     new = [replace(status(id), role="joining", leader_id=0) for id in (2, 3)]
-    complaint = "cluster.yml names node 2, which is not a member"
-    assert found(replace(WELL[0], members=members, members_complaint=complaint), *new) == [
+    assert found(replace(WELL[0], members=members, members_complaint="any words", extra_node_id=2), *new) == [
         "nodes: nodes 2, 3 are waiting to be added to the cluster"
     ]
 

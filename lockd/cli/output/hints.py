@@ -174,7 +174,7 @@ def explain_range(
 
     found = detail_of(refusal)
     option = {"ttl_ms": ttl_option, "wait_ms": "--wait", "lock_delay_ms": "--lock-delay"}.get(found.field)
-    if option is None:
+    if option is None or not (found.given or found.most):
         return None
     given, least, most = found.given / 1000, found.least / 1000, found.most / 1000
     limits = f"{_number(least)} to {_number(most)}" if least else f"at most {_number(most)}"

@@ -137,6 +137,7 @@ class Connection:
     def _exit(self, failure: Failure) -> NoReturn:
         """Exits with the message and the exit code that belong to a failed call."""
         from lockd_client._grpc.calls import Cause
+        from lockd_client._rpc.channel_pool import HTTP_PORT
 
         name, details = self.access.service.name, escaped(failure.details)
         match failure.code:
@@ -155,7 +156,8 @@ class Connection:
                 exits.fail(f"nothing was changed: {details}", exits.UNAVAILABLE)
             case "UNAVAILABLE":
                 why = escaped(failure.summary).removeprefix(f"{failure.code}: ")
-                why = why.replace("(2080 by default)", f"({self.access.service.port} by default)")  # for an HTTP port
+                if failure.cause is Cause.NOT_HTTP2:
+                    why = HTTP_PORT.format(port=self.access.service.port)
                 start = (
                     f"\nTo start one on this machine:\n  lockd {name} serve" if failure.cause is Cause.REFUSED else ""
                 )

@@ -162,6 +162,7 @@ class ClusterService:
             slow_disk=status.slow_disk,
             members_settled=status.is_settled,
             members_complaint=status.config_warning,
+            extra_node_id=status.extra_node,
             cluster_id=replica.cluster_id,
             restored_from=[format_id(each) for each in scalars.restored_from if each],
             restored_token=status.restored_token,

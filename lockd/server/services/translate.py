@@ -25,7 +25,6 @@ from lockd.machine.status import run_state
 from lockd.machine.tables import Asked, CycleLink, Intervention, Run, Stop
 from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 from lockd.server.services import paging
-from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 RUN_KEEP_MS = 30 * DAY_MS
@@ -169,7 +168,7 @@ def _requested(message: pb.LockRequest) -> Wants:
     """Returns what a Lock request asks for, from either its `wants` or its `name` and `mode`."""
     if message.wants:
         if message.name or message.mode:
-            raise Refused(Reason.INVALID_ARGUMENT, "wants cannot be combined with name or mode; give one of them")
+            raise validation.invalid("wants", "cannot be combined with name or mode; give one of them")
         if message.take or message.slots:
             raise validation.invalid("wants", "cannot be combined with take or slots; set them in each of the wants")
         return _wants(message.wants)
@@ -254,7 +253,7 @@ def ask(message: pb.AskRequest, call: c.CallId, context: RequestContext) -> c.As
 def _one_of[Value](values: Sequence[Value], field: str, number: int) -> Value:
     """Returns the value for a protobuf enum number. Raises Refused if it is out of range, which protobuf allows."""
     if not 0 <= number < len(values):
-        raise Refused(Reason.INVALID_ARGUMENT, f"{field} is {number}; it must be 0 to {len(values) - 1}")
+        raise validation.invalid(field, f"is {number}; it must be 0 to {len(values) - 1}")
     return values[number]
 
 

@@ -68,6 +68,4 @@ class Dialer:
             details = f"DNS resolution failed for {self._host.name}: {self._host.error}"
             return Status("UNAVAILABLE", details, sent=False, cause=Cause.UNRESOLVED)
         cause, details = max(reversed(self._failures), key=lambda failure: failure[0] not in NOT_ACCEPTED)
-        if cause in (*NOT_ACCEPTED, Cause.SILENT):
-            details = f"failed to connect: {details}"
         return Status("UNAVAILABLE", details, sent=False, cause=cause)

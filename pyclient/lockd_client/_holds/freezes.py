@@ -5,7 +5,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from lockd_client._arguments import time_limit
+from lockd_client._arguments import invalid, time_limit
 from lockd_client._holds.lock_items import checked_tree
 from lockd_client._holds.lock_spec import LockSpec
 from lockd_client._holds.lock_state import LockState
@@ -13,7 +13,7 @@ from lockd_client._holds.session_state import Driver
 from lockd_client._rpc import calls
 from lockd_client._rpc.calls import Call, Flow
 from lockd_client.clock import now
-from lockd_client.errors import InvalidArgument, LimitReached, PermissionDenied
+from lockd_client.errors import LimitReached, PermissionDenied
 from lockd_client.values import Holder, LockInfo, Mode, Tree, UnlockAnswer
 
 Undo = list[Call[Any]]
@@ -30,7 +30,7 @@ def freeze(
         names=(checked_tree(Tree(prefix), "prefix"),), ttl=0, owner=owner, reason=reason, aliases={"name": "prefix"}
     )
     if not reason:
-        raise InvalidArgument("reason must not be empty, because it tells the callers who are blocked why")
+        raise invalid("reason", "must not be empty, because it tells the callers who are blocked why")
     state = LockState(driver, spec, auto_renew=False, signal=lambda _is_inherited: None)
     yield from state.acquire(agent, now() + time_limit(wait, "wait"), must_succeed=True)
     undo.append(calls.unlock(state.token).issued_at(now()))

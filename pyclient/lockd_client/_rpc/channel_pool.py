@@ -8,6 +8,7 @@ from typing import Any, Self
 
 from google.protobuf.message import DecodeError, Message
 
+from lockd_client._config.endpoints import DEFAULT_PORT
 from lockd_client._grpc.calls import Cause, GrpcCall, Metadata, Status
 from lockd_client._grpc.channel import Channel
 from lockd_client._grpc.tls import Pem
@@ -26,7 +27,7 @@ TOLERATED_TIMEOUTS_MAX = 3
 """A connection that has replaced an unresponsive one is kept through at most this many timeouts of its own."""
 
 CLUSTER_HEADER = "lockd-cluster-id"
-HTTP_PORT = "That is an HTTP port. Clients use the gRPC port (2080 by default)."
+HTTP_PORT = "That is an HTTP port. Clients use the gRPC port ({port} by default)."
 
 _TLS_REMEDIES = {
     Cause.NOT_TLS: "the node does not use TLS on this port: omit cacert, or check the port",
@@ -240,7 +241,7 @@ def failure_of(endpoint: str, status: Status, pem: Pem | None) -> Failure:
     if status.code == "DEADLINE_EXCEEDED" and not reason:
         details = "no answer in time"
     elif cause is Cause.NOT_HTTP2:
-        details = HTTP_PORT
+        details = HTTP_PORT.format(port=DEFAULT_PORT)
         give_up_after = GIVE_UP_AFTER_S
     elif cause is Cause.UNTRUSTED and details in WEAKNESSES:
         cause = Cause.WEAK_CERTIFICATE

@@ -48,6 +48,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         members=tuple(map(_member, message.members)),
         members_settled=message.members_settled,
         members_complaint=message.members_complaint,
+        extra_node_id=message.extra_node_id or release_0_20.extra_node_of(message),
         quotas=tuple(map(quota_of, message.quotas)),
         cluster_id=message.cluster_id,
         restored_from=tuple(message.restored_from),

@@ -12,8 +12,15 @@ from lockd_client._runtime.callbacks import Callback, CallbackPool
 
 FLUSH_S = 1.0
 """The time that the handlers get to catch up when a client is closed or the process ends."""
+SLOW_STOP = "SLOW_STOP"
+"""The reason of the warning that a break is still waiting for its holder."""
 
 _logger = logging.getLogger("lockd_client")
+
+
+def reason_of(record: logging.LogRecord) -> str:
+    """Returns the reason of one of the client's warnings. Only those that a filter must recognise have one."""
+    return getattr(record, "lockd_reason", "")
 
 
 def is_wanted(level: int) -> bool:
@@ -33,10 +40,11 @@ class BackgroundLog:
         self._process = os.getpid()
         _ALL.add(self)
 
-    def log(self, level: int, message: str) -> None:
+    def log(self, level: int, message: str, reason: str = "") -> None:
         """Logs a message without waiting for any handler. No thread is started for a detail that is not wanted."""
         if is_wanted(level):
-            self.submit(partial(_warn if level >= logging.WARNING else _log_detail, level, message))
+            is_detail = level < logging.WARNING
+            self.submit(partial(_log_detail, level, message) if is_detail else partial(_warn, level, message, reason))
 
     def submit(self, write: Callback) -> None:
         """Calls a function that logs, after those that were submitted before it."""
@@ -51,9 +59,9 @@ class BackgroundLog:
                 self._changed.wait_for(lambda: self._pool.is_idle, FLUSH_S)
 
 
-def _warn(level: int, message: str) -> None:
+def _warn(level: int, message: str, reason: str) -> None:
     """Logs a warning. This is a function of its own, because a full queue drops older calls of the same function."""
-    _logger.log(level, "%s", message)
+    _logger.log(level, "%s", message, extra={"lockd_reason": reason} if reason else None)
 
 
 def _log_detail(level: int, message: str) -> None:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from cronsim import CronSim, CronSimError
 
-from lockd_client._arguments import wrong_type
+from lockd_client._arguments import invalid, wrong_type
 from lockd_client._schedules.periods import DAY_S, Period, checked_zone, first_reached, local_time, unknown_system_zone
 from lockd_client.clock import unix_time
 from lockd_client.errors import InvalidArgument
@@ -152,7 +152,7 @@ class CronSchedule(NamedTuple):
         return int((local_time(moment, self.zone) - _EPOCH).total_seconds()) - moment
 
     def _never_matches(self) -> InvalidArgument:
-        return InvalidArgument(f"cron is {self.text!r}, which never matches")
+        return invalid("cron", f"is {self.text!r}, which never matches")
 
 
 def checked_cron(expression: object, zone: str | tzinfo | None) -> CronSchedule:
@@ -165,11 +165,11 @@ def checked_cron(expression: object, zone: str | tzinfo | None) -> CronSchedule:
 
 def _parse(text: str, zone: str | tzinfo | None) -> CronSchedule:
     if len(text) > EXPRESSION_MAX:
-        raise InvalidArgument(f"cron has {len(text)} characters; the limit is {EXPRESSION_MAX}")
+        raise invalid("cron", f"has {len(text)} characters; the limit is {EXPRESSION_MAX}")
     fields = _NAMES.get(text, text).split()
     if len(fields) != len(_FIELDS):
-        raise InvalidArgument(
-            f"cron must have five fields ({', '.join(_FIELDS)}) or be one of {', '.join(_NAMES)}, not {text!r}"
+        raise invalid(
+            "cron", f"must have five fields ({', '.join(_FIELDS)}) or be one of {', '.join(_NAMES)}, not {text!r}"
         )
     fields[-1] = _UNTIL_SUNDAY.sub(r"\1-7", fields[-1].lower()) if fields[-1].isascii() else fields[-1]
     for place, field in enumerate(fields):
@@ -214,7 +214,8 @@ def _check_field(place: int, field: str) -> None:
         else:
             return
     name, values = list(_FIELDS.items())[place]
-    raise InvalidArgument(
-        f"cron has an invalid {name}, {field!r}: use *, values from {values}, ascending ranges (1-5), lists (1,3) "
-        "or steps (*/2, 1-5/2)"
+    raise invalid(
+        "cron",
+        f"has an invalid {name}, {field!r}: use *, values from {values}, ascending ranges (1-5), lists (1,3) "
+        "or steps (*/2, 1-5/2)",
     )

@@ -9,8 +9,7 @@ from bisect import bisect_left
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import NamedTuple
 
-from lockd_client._arguments import seconds, wrong_type
-from lockd_client.errors import InvalidArgument
+from lockd_client._arguments import invalid, seconds, wrong_type
 
 MINUTE_S, HOUR_S, DAY_S, WEEK_S = 60, 3600, 86_400, 604_800
 
@@ -85,9 +84,9 @@ def checked_schedule(every: float | timedelta, zone: str | tzinfo | None) -> Sch
     """Returns the schedule for the arguments `every` and `timezone`, or raises InvalidArgument."""
     length = seconds(every, "every", allow_zero=False)
     if not length.is_integer():
-        raise InvalidArgument(f"every must be a whole number of seconds, not {length}")
+        raise invalid("every", f"must be a whole number of seconds, not {length}")
     if DAY_S % length and length != WEEK_S:
-        raise InvalidArgument(f"every must divide a day, as 5m and 6h do, or be a week (7d), not {in_units(length)}")
+        raise invalid("every", f"must divide a day, as 5m and 6h do, or be a week (7d), not {in_units(length)}")
     return Schedule(int(length), checked_zone(zone))
 
 
@@ -110,8 +109,8 @@ def checked_zone(zone: object) -> tzinfo | None:
     try:
         return ZoneInfo(zone)
     except KeyError, ValueError, OSError:
-        raise InvalidArgument(
-            f"timezone must be UTC or a name in this host's tzdata, such as Europe/London, not {zone!r}"
+        raise invalid(
+            "timezone", f"must be UTC or a name in this host's tzdata, such as Europe/London, not {zone!r}"
         ) from None
 
 

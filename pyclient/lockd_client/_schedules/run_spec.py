@@ -4,10 +4,9 @@ import math
 from datetime import timedelta, tzinfo
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from lockd_client._arguments import checked_key, milliseconds, seconds, wrong_type
+from lockd_client._arguments import checked_key, invalid, milliseconds, seconds, wrong_type
 from lockd_client._schedules.periods import DAY_S, Period, Schedule, checked_schedule, in_units
 from lockd_client.clock import now, unix_time
-from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
 
 if TYPE_CHECKING:
@@ -61,12 +60,12 @@ class RunSpec:
         extra_run: str = "",
     ) -> None:
         if every is not None and cron is not None:
-            raise InvalidArgument("every and cron cannot be combined")
+            raise invalid("every", "and cron cannot be combined")
         kind = "every" if every is not None else "cron" if cron is not None else ""
         if kind and key is not None:
-            raise InvalidArgument(f"key and {kind} cannot be combined: put the key into the name of a scheduled job")
+            raise invalid("key", f"and {kind} cannot be combined: put the key into the name of a scheduled job")
         if not kind and (timezone is not None or overdue_after is not None):
-            raise InvalidArgument(f"{'overdue_after' if timezone is None else 'timezone'} requires every or cron")
+            raise invalid("overdue_after" if timezone is None else "timezone", "requires every or cron")
         self.key: Final = "" if kind else checked_key(key)
         self.schedule: Final = _schedule_of(every, cron, timezone)
         self.keep: Final = _checked_keep(keep, self.schedule)
@@ -159,7 +158,7 @@ def _checked_duration(value: float | timedelta | None, name: str) -> float:
     """Returns an optional duration in seconds, or 0 for the default."""
     duration = 0.0 if value is None else seconds(value, name, allow_zero=False)
     if duration > KEEP_MAX_S:
-        raise InvalidArgument(f"{name} is {in_units(duration)}; it must be at most {in_units(KEEP_MAX_S)}")
+        raise invalid(name, f"is {in_units(duration)}; it must be at most {in_units(KEEP_MAX_S)}")
     return duration
 
 
@@ -167,12 +166,13 @@ def _checked_keep(keep: float | timedelta | None, schedule: "Schedule | CronSche
     duration = _checked_duration(keep, "keep")
     if isinstance(schedule, Schedule):
         if 0 < duration < 2 * schedule.length:  # Daylight saving and clock skew make a key outlast its period.
-            raise InvalidArgument(
-                f"keep is {in_units(duration)}; it must be at least two periods of {in_units(schedule.length)}, or the "
-                "work could succeed twice in one period"
+            raise invalid(
+                "keep",
+                f"is {in_units(duration)}; it must be at least two periods of {in_units(schedule.length)}, or the "
+                "work could succeed twice in one period",
             )
     elif schedule is not None and 0 < duration < DAY_S:
-        raise InvalidArgument(f"keep is {in_units(duration)}; with a cron expression, it must be at least 1d")
+        raise invalid("keep", f"is {in_units(duration)}; with a cron expression, it must be at least 1d")
     return duration
 
 
@@ -182,5 +182,5 @@ def _checked_attempts(attempts: object) -> int:
     if not isinstance(attempts, int) or isinstance(attempts, bool):
         raise wrong_type("attempts", "an int", attempts)
     if not 1 <= attempts <= ATTEMPTS_MAX:
-        raise InvalidArgument(f"attempts must be from 1 to {ATTEMPTS_MAX}, not {attempts}")
+        raise invalid("attempts", f"must be from 1 to {ATTEMPTS_MAX}, not {attempts}")
     return attempts

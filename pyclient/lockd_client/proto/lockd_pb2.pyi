@@ -1848,7 +1848,7 @@ class StatusRequest(_message.Message):
     def __init__(self, brief: _Optional[bool] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "recently_refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "quotas", "members_settled", "cluster_id", "restored_from", "problems", "slow_disk", "max_machine_version", "has_next_peer_secret", "commit", "restored_token", "warnings")
+    __slots__ = ("node_id", "version", "role", "leader_id", "leader_address", "term", "epoch", "clock_ms", "commit_index", "applied_index", "first_log_index", "last_log_index", "held_locks", "request_records", "machine_version", "peers", "waiters", "sessions", "revision", "refused", "recently_refused", "identity", "prefixes", "state_bytes", "state_bytes_max", "certificate_expires_ms", "caller_role", "version_in_force", "unix_ms", "disk_free_bytes", "disk_bytes", "write_us", "write_max_us", "members", "members_complaint", "extra_node_id", "quotas", "members_settled", "cluster_id", "restored_from", "problems", "slow_disk", "max_machine_version", "has_next_peer_secret", "commit", "restored_token", "warnings")
     class RefusedEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -1898,6 +1898,7 @@ class StatusResponse(_message.Message):
     WRITE_MAX_US_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_COMPLAINT_FIELD_NUMBER: _ClassVar[int]
+    EXTRA_NODE_ID_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
     MEMBERS_SETTLED_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -1944,6 +1945,7 @@ class StatusResponse(_message.Message):
     write_max_us: int
     members: _containers.RepeatedCompositeFieldContainer[Member]
     members_complaint: str
+    extra_node_id: int
     quotas: _containers.RepeatedCompositeFieldContainer[Quota]
     members_settled: bool
     cluster_id: str
@@ -1955,7 +1957,7 @@ class StatusResponse(_message.Message):
     commit: str
     restored_token: int
     warnings: _containers.RepeatedCompositeFieldContainer[Problem]
-    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: _Optional[bool] = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., slow_disk: _Optional[str] = ..., max_machine_version: _Optional[int] = ..., has_next_peer_secret: _Optional[bool] = ..., commit: _Optional[str] = ..., restored_token: _Optional[int] = ..., warnings: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
+    def __init__(self, node_id: _Optional[int] = ..., version: _Optional[str] = ..., role: _Optional[str] = ..., leader_id: _Optional[int] = ..., leader_address: _Optional[str] = ..., term: _Optional[int] = ..., epoch: _Optional[int] = ..., clock_ms: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., first_log_index: _Optional[int] = ..., last_log_index: _Optional[int] = ..., held_locks: _Optional[int] = ..., request_records: _Optional[int] = ..., machine_version: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[Peer, _Mapping]]] = ..., waiters: _Optional[int] = ..., sessions: _Optional[int] = ..., revision: _Optional[int] = ..., refused: _Optional[_Mapping[str, int]] = ..., recently_refused: _Optional[_Mapping[str, int]] = ..., identity: _Optional[str] = ..., prefixes: _Optional[_Iterable[str]] = ..., state_bytes: _Optional[int] = ..., state_bytes_max: _Optional[int] = ..., certificate_expires_ms: _Optional[int] = ..., caller_role: _Optional[_Union[Role, str]] = ..., version_in_force: _Optional[int] = ..., unix_ms: _Optional[int] = ..., disk_free_bytes: _Optional[int] = ..., disk_bytes: _Optional[int] = ..., write_us: _Optional[int] = ..., write_max_us: _Optional[int] = ..., members: _Optional[_Iterable[_Union[Member, _Mapping]]] = ..., members_complaint: _Optional[str] = ..., extra_node_id: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., members_settled: _Optional[bool] = ..., cluster_id: _Optional[str] = ..., restored_from: _Optional[_Iterable[str]] = ..., problems: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ..., slow_disk: _Optional[str] = ..., max_machine_version: _Optional[int] = ..., has_next_peer_secret: _Optional[bool] = ..., commit: _Optional[str] = ..., restored_token: _Optional[int] = ..., warnings: _Optional[_Iterable[_Union[Problem, _Mapping]]] = ...) -> None: ...
 
 class Problem(_message.Message):
     __slots__ = ("kind", "node_id", "message", "verdict")

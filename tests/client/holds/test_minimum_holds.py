@@ -3,6 +3,7 @@
 import pytest
 
 from lockd_client import InvalidArgument, LockLost, NotOwned, Unavailable
+from lockd_client._arguments import invalid
 from lockd_client._holds import minimum_hold
 from lockd_client.proto import lockd_pb2
 from tests.client.holds.steps import BUSY, NOT_RENEWED, RELEASED, TTL, Steps, describe, grant, play, renewed
@@ -25,7 +26,7 @@ def test_lease_covers_the_minimum_time_before_the_work_begins(driver):
 
 @pytest.mark.parametrize(
     ("response", "kind", "text"),
-    [(NOT_RENEWED, LockLost, None), (InvalidArgument("ttl is too long"), InvalidArgument, "at_least is too long")],
+    [(NOT_RENEWED, LockLost, None), (invalid("ttl", "is too long"), InvalidArgument, "at_least is too long")],
 )
 def test_lock_whose_lease_cannot_be_extended_is_given_back(driver, response, kind, text):
     lock = driver.lock(at_least=600)

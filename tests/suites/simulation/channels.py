@@ -126,7 +126,7 @@ class Call:
             self._server = self.node.process
             serve()
         else:
-            self._respond(Status("UNAVAILABLE", "failed to connect: Connection refused", {}, False, Cause.REFUSED))
+            self._respond(Status("UNAVAILABLE", "Connection refused", {}, False, Cause.REFUSED))
 
     def _receive(self, request: Any) -> None:
         if self._server is None or self._is_reset():

@@ -71,7 +71,7 @@ async def _no_shutdown_hook(_transport: object) -> AsyncGenerator[None]:
     yield
 
 
-def _keep_warning(world: World, level: int, message: str) -> None:
+def _keep_warning(world: World, level: int, message: str, _reason: str = "") -> None:
     if level >= logging.WARNING:
         world.current.warnings.append(message)
 
