@@ -18,7 +18,7 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import run
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.interrupting import Interrupted, Tracing, handling, interrupt, interrupted_at
+from tests.support.interrupting import STRIDES, Interrupted, Tracing, handling, interrupt, interrupted_at
 
 PACKAGE = str(lockd_client.__path__[0])
 LINES_MIN = 100  # lines of the client that the caller runs to acquire and release
@@ -181,43 +181,48 @@ def test_client_code_in_another_thread_does_not_delay_signal_handlers_in_the_mai
 
 @pytest.mark.slow
 @pytest.mark.parametrize("reentrant", [False, True])
-def test_interrupt_at_any_line_leaks_no_lock_or_waiter(handled: list[int], reentrant: bool) -> None:
+@pytest.mark.parametrize("stride", STRIDES)
+def test_interrupt_at_any_line_leaks_no_lock_or_waiter(handled: list[int], stride: int, reentrant: bool) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, reentrant=reentrant)
         for line in itertools.count(1):
             handled.clear()
-            tracing = interrupted_at(PACKAGE, line, lock)
+            tracing = interrupted_at(PACKAGE, line, lock, stride)
             if not handled:
                 break
             if lock.owned:
                 assert tracing.was_before_the_release, tracing.where
                 lock.release()
-            eventually(lambda: not node.holds and not node.state.waiters)
+            eventually(lambda: not node.holds and not node.state.waiters, every_s=0.001)
         with lock:
             assert lock.owned
     assert line > LINES_MIN
 
 
 @pytest.mark.slow
-def test_interrupting_a_nested_acquire_of_a_reentrant_lock_keeps_the_outer_hold(handled: list[int]) -> None:
+@pytest.mark.parametrize("stride", STRIDES)
+def test_interrupting_a_nested_acquire_of_a_reentrant_lock_keeps_the_outer_hold(
+    handled: list[int], stride: int
+) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, reentrant=True)
         for line in itertools.count(1):
             handled.clear()
             with lock:
-                tracing = interrupted_at(PACKAGE, line, lock)
+                tracing = interrupted_at(PACKAGE, line, lock, stride)
                 if lock._holding.count == 2:
                     assert tracing.was_before_the_release, tracing.where
                     lock.release()
                 assert lock._holding.count == 1
             if not handled:
                 break
-            eventually(lambda: not node.holds)
+            eventually(lambda: not node.holds, every_s=0.001)
     assert line > LINES_MIN
 
 
 @pytest.mark.slow
-def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(handled: list[int]) -> None:
+@pytest.mark.parametrize("stride", STRIDES)
+def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(handled: list[int], stride: int) -> None:
     """Another thread holds the lock through the same object."""
     with FakeNode() as node, LockdClient(port=node.port) as client:
         lock = client.lock("a", ttl=30, wait=0.01)
@@ -234,7 +239,7 @@ def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(hand
         for line in itertools.count(1):
             handled.clear()
             with contextlib.suppress(LockTimeout):
-                interrupted_at(PACKAGE, line, lock)
+                interrupted_at(PACKAGE, line, lock, stride)
             assert lock.owned
             if not handled:
                 break
@@ -247,13 +252,14 @@ def test_interrupt_at_any_line_of_a_wait_leaves_a_shared_lock_object_usable(hand
 
 
 @pytest.mark.slow
-def test_client_works_after_its_watch_was_interrupted_at_any_line(handled: list[int]) -> None:
+@pytest.mark.parametrize("stride", STRIDES)
+def test_client_works_after_its_watch_was_interrupted_at_any_line(handled: list[int], stride: int) -> None:
     with FakeNode() as node, LockdClient(port=node.port) as client:
         node.state.events.append(lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED))
         for line in itertools.count(1):
             handled.clear()
             events = cast("Generator[object]", client.watch(from_revision=1))
-            with contextlib.closing(events), contextlib.suppress(Interrupted), Tracing(PACKAGE, line):
+            with contextlib.closing(events), contextlib.suppress(Interrupted), Tracing(PACKAGE, line, stride):
                 next(events)
             assert not client.is_locked("a"), line
             if not handled:
