@@ -1,12 +1,12 @@
 """Tests that `sys.exit()` in a callback ends the program, unless the program has closed the client itself."""
 
 import subprocess
-import sys
 import textwrap
 
 import pytest
 
 from tests.client.fake_node import FakeNode
+from tests.client.programs import python
 from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.slow
@@ -36,7 +36,7 @@ async def work(callback):
 
 def run(code: str) -> subprocess.CompletedProcess[str]:
     with FakeNode() as node:
-        command = [sys.executable, "-c", PRELUDE + textwrap.dedent(code), node.endpoint]
+        command = [*python(), "-c", PRELUDE + textwrap.dedent(code), node.endpoint]
         return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 

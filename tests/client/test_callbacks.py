@@ -112,7 +112,7 @@ class Program:
         renewals = 0
         while renewals < 3 * ttls or not until():
             self.clock.advance(TTL_S / 3)
-            self.clock.advance_until(lambda: self.kept.remaining() > TTL_S * 3 / 4 or not self.kept.owned)
+            self.clock.advance_until(lambda: self.kept.remaining() > TTL_S * 3 / 4 or not self.kept.owned, 0.004)
             assert self.kept.owned
             renewals += 1
             assert renewals < 1000
@@ -127,7 +127,7 @@ def obstacle() -> Obstacle:
 def program(
     request: pytest.FixtureRequest, client_clock: ClientClock, obstacle: Obstacle, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator[Program]:
-    monkeypatch.setattr(transport, "SLEEP_MAX_S", 0.01)  # The clients notice at once that the clock has jumped.
+    monkeypatch.setattr(transport, "SLEEP_MAX_S", 0.004)  # The clients notice at once that the clock has jumped.
     with AskingNode() as node, ExitStack() as stack:
         program = Program(request.param, node, client_clock, stack)
         monkeypatch.setattr(threading, "excepthook", lambda arguments: program.reported.append(arguments.exc_value))

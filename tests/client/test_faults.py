@@ -156,7 +156,7 @@ def test_program_exits_although_a_finalizer_opens_a_client(node, call):
         {call}
         guard = Guard()
     """
-    assert run(script, node) == "finalized\n"
+    assert run(script, node, fresh=True) == "finalized\n"
 
 
 @pytest.mark.slow

@@ -221,6 +221,7 @@ def test_signal_during_a_fork_reaches_the_handler_of_an_event_loop_once(node: Fa
         asyncio.run(main())
         """,
         node,
+        fresh=True,
     )
     assert out == "1\n"
 
@@ -421,7 +422,7 @@ def test_each_reset_runs_once_in_a_child(node: FakeNode) -> None:
             os._exit(0)
         os.wait()
     """
-    assert run(script, node).split() == ["hook", "running", "late", "done"]
+    assert run(script, node, fresh=True).split() == ["hook", "running", "late", "done"]
 
 
 def test_child_and_grandchild_can_fork_from_a_new_thread(node: FakeNode) -> None:
@@ -477,7 +478,7 @@ def test_client_neither_imports_grpcio_nor_changes_the_environment(node: FakeNod
         asyncio.run(AsyncLockdClient().status())
         print("grpc" in sys.modules, dict(os.environ) == before)
     """
-    assert run(script, node).split() == ["False", "True"]
+    assert run(script, node, fresh=True).split() == ["False", "True"]
 
 
 def test_client_does_not_generate_its_random_ids_before_first_use(node: FakeNode) -> None:

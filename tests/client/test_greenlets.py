@@ -11,6 +11,7 @@ from lockd_client.proto import lockd_pb2
 from tests.client.fake_node import FakeNode
 from tests.client.programs import PATCH
 from tests.support.eventually import TIMEOUT_S
+from tests.support.tiers import mostly_long
 
 PROGRAM = """
 import os, sys, threading
@@ -21,7 +22,7 @@ from lockd_client import LockdClient
 turns, heard = [], []
 def count():
     while True:
-        sleep(0.001)
+        sleep(0.005)
         turns.append(1)
 def wait_for(name):
     with client.lock(name, ttl=30) as lock:
@@ -78,7 +79,7 @@ def patch(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("first", ["", "import lockd_client"], ids=["patched first", "imported first"])
+@pytest.mark.parametrize("first", mostly_long(["", "import lockd_client"]), ids=["patched first", "imported first"])
 def test_client_works_without_blocking_other_greenlets(patch: str, first: str) -> None:
     with FakeNode() as node:
         node.state.events.append(lockd_pb2.Event(revision=1, kind=lockd_pb2.EVENT_GRANTED))

@@ -41,7 +41,7 @@ def test_blocking_client_does_not_import_asyncio():
             print("asyncio" in sys.modules)
     """
     with FakeNode() as node:
-        assert run(script, node) == "False\n"
+        assert run(script, node, fresh=True) == "False\n"
 
 
 def test_task_gets_no_shield_while_anyio_is_being_imported(monkeypatch):

@@ -131,7 +131,7 @@ def test_both_clients_work_on_a_system_that_has_only_select(node):
                 print(lock.owned)
             asyncio.run(main())
     """
-    assert run(script, node).split() == ["True"] * 6
+    assert run(script, node, fresh=True).split() == ["True"] * 6
 
 
 def waits_for_sockets(loop):

@@ -164,7 +164,7 @@ def test_background_thread_uses_native_sockets_and_name_lookups_under_eventlet(n
 from lockd_client._runtime import greenlets
 print(greenlets.sockets().socket.__module__, greenlets.sockets().getaddrinfo.__module__)
 """
-    assert run(script, node) == "socket socket\n"
+    assert run(script, node, fresh=True) == "socket socket\n"
 
 
 @pytest.mark.slow
@@ -183,7 +183,7 @@ if os.fork() == 0:
     os._exit(0)
 os.wait()
 """
-    assert run(script, node) == "False\n"
+    assert run(script, node, fresh=True) == "False\n"
 
 
 @pytest.mark.slow

@@ -28,9 +28,10 @@ def distant(node: FakeNode) -> Iterator[str]:
 
 
 FIRST_POOL = """
-    import asyncio, multiprocessing, os
+    import asyncio, multiprocessing, os, warnings
     from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
     from lockd_client import AsyncLockdClient
+    warnings.filterwarnings("ignore", "This process .* is multi-threaded")
     os.dup2(1, 2)  # The client must print nothing.
     client = AsyncLockdClient()
 

@@ -1,5 +1,7 @@
 """Compares the client's record of answered request ids with a plain set."""
 
+import random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -28,13 +30,14 @@ def test_client_acknowledges_exactly_the_requests_whose_responses_it_has_receive
 
 
 @pytest.mark.slow
-@given(st.sets(st.integers(1, 2_000), min_size=300))
-def test_client_acknowledges_only_responses_it_received_in_a_limited_number_of_id_ranges(answered: set[int]) -> None:
+@given(seed=st.integers(), count=st.integers(300, 2_000))
+def test_client_acknowledges_only_responses_it_received_in_a_limited_number_of_id_ranges(seed: int, count: int) -> None:
+    answered = random.Random(seed).sample(range(1, 2_001), count)
     requests = RequestIds(bytes)
     for sequence in answered:
         requests.answered(sequence)
     assert len(requests.acknowledgements()[1]) <= RANGES_MAX
-    assert covered(requests) <= answered
+    assert covered(requests) <= set(answered)
 
 
 def test_request_ids_start_at_one_and_expire_after_a_fixed_period() -> None:

@@ -30,6 +30,12 @@ from tests.support.tally import Tally
 # ---- what is replaced while a client runs
 
 
+@pytest.fixture(autouse=True)
+def shorter_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lockd_client._engine.links.RELOAD_S", 0.1)
+    monkeypatch.setattr("lockd_client._engine.links.REFRESH_PAUSE_S", 0.5)
+
+
 @contextmanager
 def under_load(client: LockdClient) -> Iterator[Load]:
     """Runs four threads that take and release locks through this client."""

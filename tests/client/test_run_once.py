@@ -14,6 +14,7 @@ from click.testing import CliRunner
 
 from lockd.testing import InProcessLockd
 from lockd_client import InvalidArgument, LockdClient, LockLost, LockTimeout
+from tests.client.programs import python
 
 
 @pytest.mark.slow
@@ -220,7 +221,7 @@ with LockdClient(sys.argv[1]).run_lock("a", "key"):
 
 @pytest.mark.slow
 def test_forked_child_of_a_run_keeps_its_exit_code(lockd_server: InProcessLockd, lockd_client: LockdClient) -> None:
-    command = [sys.executable, "-c", FORKING, lockd_server.endpoint]
+    command = [*python(), "-c", FORKING, lockd_server.endpoint]
     ended = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
     assert ended.stdout == "0\n"
     assert CLEAN_EXIT not in ended.stderr

@@ -106,6 +106,12 @@ def test_client_reconnects_over_tls_to_a_node_that_was_down(authority: Certifica
 # ---- what does not fit together ends at once, in words
 
 
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes clients give up sooner on a server that closes their connections."""
+    monkeypatch.setattr("lockd_client._rpc.channel_pool.GIVE_UP_AFTER_S", 0.2)
+
+
 def failing(node: FakeNode, **credentials: Any) -> list[Unavailable]:
     """Makes calls with both clients, and returns their errors."""
     with LockdClient(port=node.port, timeout=LONG_S, **credentials) as client:
@@ -196,6 +202,7 @@ def test_error_suggests_omitting_cacert_if_the_node_has_no_tls(authority: Certif
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("impatient")
 def test_error_suggests_setting_cacert_if_the_node_requires_tls(node: FakeNode) -> None:
     for error in failing(node):
         assert "the node closed the connection immediately: if it requires TLS, set cacert" in str(error)
@@ -203,6 +210,7 @@ def test_error_suggests_setting_cacert_if_the_node_requires_tls(node: FakeNode) 
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("impatient")
 def test_missing_or_untrusted_client_certificate_is_reported(authority: CertificateAuthority, tmp_path: Path) -> None:
     cert, key = CertificateAuthority(tmp_path / "other").client("eve")
     with FakeNode(guard=Guard(tls=authority.node(1), client_ca=authority.ca)) as node:

@@ -74,14 +74,14 @@ class ClientClock:
     def advance(self, seconds: float) -> None:
         self._stop_at(self.read() + seconds)
 
-    def advance_until(self, condition: Callable[[], object]) -> None:
+    def advance_until(self, condition: Callable[[], object], step_s: float = POLL_S) -> None:
         """Advances in small steps until the condition holds. A stall counts as one step, however long it is."""
 
         def step() -> object:
-            self.advance(POLL_S)
+            self.advance(step_s)
             return condition()
 
-        eventually(step)
+        eventually(step, every_s=step_s)
 
     @contextmanager
     def running(self, *, after: Callable[[], object] = lambda: True) -> Iterator[None]:

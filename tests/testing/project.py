@@ -2,6 +2,6 @@
 
 SETTINGS = """
 [pytest]
-addopts = -p no:cacheprovider
+addopts = -p no:cacheprovider --disable-plugin-autoload -p lockd -p anyio
 filterwarnings = error
 """

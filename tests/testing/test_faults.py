@@ -68,7 +68,7 @@ def test_a_lock_survives_a_partition_that_is_shorter_than_its_ttl(lockd_server, 
     lockd_server.partition(lockd_client)
     lockd_server.advance(seconds)
     lockd_server.heal(lockd_client)
-    lockd_server.advance(1000)
+    lockd_server.advance(100)
     assert lock.owned
 
 

@@ -5,11 +5,12 @@ grpcio reads its settings once in a process, so each case runs a program of its 
 
 import os
 import subprocess
-import sys
 
 import pytest
 
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S
+from tests.support.tiers import mostly_long
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
@@ -49,7 +50,7 @@ with InProcessLockd() as lockd, lockd.client().lock("parent") as held:
 
 def run(program, **variables):
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("GRPC_")}
-    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", START + program]
+    command = [*forking.python(["lockd.testing.in_process"], inherited | variables), "-c", START + program]
     done = subprocess.run(command, env=inherited | variables, capture_output=True, text=True, timeout=2 * TIMEOUT_S)
     assert done.returncode == 0, done.stderr
     return done
@@ -72,7 +73,9 @@ def test_program_that_forks_only_after_the_node_has_stopped_gets_no_warning():
     assert WARNING not in run(USE_GRPCIO + FORK.format(child="0", count=1) + "fork(int)").stderr
 
 
-@pytest.mark.parametrize(("name", "value"), [("GRPC_POLL_STRATEGY", "poll"), ("GRPC_ENABLE_FORK_SUPPORT", "0")])
+@pytest.mark.parametrize(
+    ("name", "value"), mostly_long([("GRPC_ENABLE_FORK_SUPPORT", "0"), ("GRPC_POLL_STRATEGY", "poll")])
+)
 def test_users_setting_makes_forks_safe_after_an_earlier_use_of_grpcio(name, value):
     done = run(USE_GRPCIO + FORK.format(child="fork(lock)", count=10), **{name: value})
     assert done.stdout == f"{{0}} True ['{name}']\n"

@@ -22,22 +22,14 @@ def run(pytester: pytest.Pytester) -> Callable[..., pytest.RunResult]:
     return run
 
 
-def test_plugin_provides_fixtures_without_a_conftest(run):
-    result = run(
-        """
-        def test_fails_because_its_lock_expires(lockd_server, lockd_client):
-            with lockd_client.lock("a", ttl=30):
-                lockd_server.expire("a")
-        """
-    )
-    result.assert_outcomes(failed=1)
-    result.stdout.fnmatch_lines(["*LockLost: The lock * was lost. *"])
-
-
-def test_pytest_fixtures_give_each_test_a_fresh_server_and_fresh_clients(run):
+def test_plugin_gives_each_test_a_fresh_server_and_fresh_clients_without_a_conftest(run):
     result = run(
         """
         import asyncio
+
+        def test_fails_because_its_lock_expires(lockd_server, lockd_client):
+            with lockd_client.lock("a", ttl=30):
+                lockd_server.expire("a")
 
         def test_lock_can_be_left_held(lockd_server, lockd_client):
             lockd_client.lock("a").acquire()
@@ -49,7 +41,8 @@ def test_pytest_fixtures_give_each_test_a_fresh_server_and_fresh_clients(run):
             assert lockd_server.elapsed == 0
         """
     )
-    result.assert_outcomes(passed=2)
+    result.assert_outcomes(failed=1, passed=2)
+    result.stdout.fnmatch_lines(["*LockLost: The lock * was lost. *"])
 
 
 def test_unused_pytest_plugin_imports_neither_server_nor_client(run):

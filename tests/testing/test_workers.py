@@ -7,11 +7,11 @@ A process has one fork server for good, so the pools run in a program of their o
 import json
 import os
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 
@@ -23,6 +23,11 @@ import sys
 from lockd_client import LockdClient
 
 shared = LockdClient(sys.argv[1])
+"""
+START = """
+import os, runpy, sys
+sys.path.insert(0, os.getcwd())
+runpy.run_path(os.path.abspath("program.py"), run_name="__main__")
 """
 PROGRAM = """
 import json, multiprocessing, os, sys
@@ -72,7 +77,8 @@ def test_worker_uses_the_server_of_its_test_whichever_pool_ran_earlier(
     (tmp_path / "program.py").write_text(PROGRAM)
     real = f"127.0.0.1:{free_port()}"
     output = subprocess.check_output(
-        [sys.executable, tmp_path / "program.py", real, method, *steps],
+        [*forking.python(["lockd.testing.in_process"], os.environ), "-c", START, real, method, *steps],
+        cwd=tmp_path,
         env=os.environ | {"LOCKD_ENDPOINTS": real, "LOCKD_TOKEN": TOKEN},
         timeout=TIMEOUT_S,
     )

@@ -22,7 +22,7 @@ from lockd_client.distributed_lock import (
 from tests.support.eventually import TIMEOUT_S
 from tests.support.json_process import JsonProcess, serve
 
-PRELOAD = ("lockd_client.client", "kazoo.client", "redis", "unittest.mock", "yaml")
+PRELOAD = ("lockd_client.distributed_lock", "unittest.mock")
 GETTERS = {"lock": get_lock, "read": get_read_lock, "write": get_write_lock}
 
 

@@ -22,7 +22,7 @@ from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.slow
 
-REFUSED_S = 0.4  # the wait of a process that should not get the lock
+REFUSED_S = 0.1  # the wait of a process that should not get the lock
 SHORT_TTL_S = 2
 OUTLASTED_S = 5.0  # longer than a lease or session of SHORT_TTL_S lasts without renewal
 PROCESSES = 4

@@ -347,7 +347,7 @@ def test_client_id_of_a_held_lock_stays_valid_during_concurrent_deletes(locker: 
             assert locker.get_client_by_id(lock.client_id) == lock.client
             assert locker.get_lock(lock.resource_lock_id) == lock
             locker.unlock(lock)
-            eventually(lambda: locker.get_clients() == [])
+            eventually(lambda: locker.get_clients() == [], every_s=0.001)
     finally:
         is_over.set()
         thread.join(TIMEOUT_S)

@@ -21,6 +21,7 @@ from lockd_client import LockdClient, tooz_driver
 from lockd_client.tooz_driver import LockdDriver, LockdLock
 from tests.support.cluster import Cluster, running
 from tests.support.eventually import TIMEOUT_S, eventually
+from tests.support.tiers import REPETITION
 
 pytestmark = pytest.mark.slow
 
@@ -41,6 +42,8 @@ NAMES = sorted(unittest.TestLoader().getTestCaseNames(theirs.TestAPI))
 ELECTIONS = [name for name in NAMES if re.search("elect|leader", name)]
 GROUPS = [name for name in NAMES if name not in ELECTIONS and re.search("group|member|capabilities|test_timeout", name)]
 LOCKS = [name for name in NAMES if name not in ELECTIONS + GROUPS]
+REPEATED = [name for name in LOCKS if name.endswith(("_two_lock_process", "_release_broken"))]
+"""tooz has the same tests with threads instead of processes, and this file has quicker ones that break a lock."""
 
 
 def job(*arguments: Any) -> Any:
@@ -72,6 +75,9 @@ def result_of(url: str, monkeypatch: pytest.MonkeyPatch) -> Callable[[str], unit
 
     def run(name: str) -> unittest.TestResult:
         used = f"{url}?lock_timeout=10" if "broken" in name else url  # A break waits for the end of the lease.
+        if name == "test_connection_error_bad_host":
+            monkeypatch.setattr(tooz_driver, "DEFAULT_CALL_TIMEOUT_S", 0.5)
+            used = f"{url}?timeout={TIMEOUT_S}"
         monkeypatch.setenv("TOOZ_TEST_URL", used)
         monkeypatch.setattr(theirs, "try_to_lock_job", job)
         result = unittest.TestResult()
@@ -87,7 +93,7 @@ def check_passed(result: unittest.TestResult) -> None:
     assert [reason for _, reason in result.skipped] == []
 
 
-@pytest.mark.parametrize("name", LOCKS)
+@pytest.mark.parametrize("name", [pytest.param(name, marks=REPETITION if name in REPEATED else ()) for name in LOCKS])
 def test_tooz_driver_passes_the_upstream_lock_tests(result_of: Callable[[str], unittest.TestResult], name: str) -> None:
     check_passed(result_of(name))
 

@@ -22,10 +22,12 @@ from lockd_client.fence.marks import MemoryMarks
 from lockd_client.fence.web import headers
 from lockd_client.fence.wsgi import FenceMiddleware
 from tests.client.fence.resources import METADATA, put_over_http, read, write
+from tests.support import forking
 from tests.support.cluster import ROOT, running
 from tests.support.eventually import TIMEOUT_S, eventually
 
 GUARDS = ["sqlite", "postgresql", "mariadb", "file", "asgi", "wsgi"]
+PRELOAD = ("lockd_client.client", "tests.client.fence.resources")
 
 
 class Quiet(WSGIRequestHandler):
@@ -79,7 +81,7 @@ class Paused:
 
 def paused_holder(endpoint: str, name: str, resource: dict[str, Any], stack: ExitStack) -> Paused:
     command = [sys.executable, "-m", "tests.client.fence.paused_writer", endpoint, name, json.dumps(resource)]
-    process = stack.enter_context(subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True))
+    process = stack.enter_context(forking.start(command, PRELOAD, cwd=ROOT, stdout=subprocess.PIPE, text=True))
     stack.callback(process.kill)
     return Paused(name, resource, process)
 

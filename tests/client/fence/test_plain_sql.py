@@ -2,10 +2,10 @@
 
 import importlib
 import json
+import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -20,6 +20,8 @@ from sqlalchemy.pool import NullPool
 
 from lockd_client.fence import StaleToken
 from tests.client.fence.resources import FENCE, wait_until_one_waits
+from tests.client.frameworks.guides import DJANGO_MODULES
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import blocks, section
 
@@ -315,7 +317,13 @@ def django_example(engine: Engine, last_line: str = "") -> list[str]:
     host = url.query.get("host") or url.query.get("unix_socket")
     settings = {"ENGINE": f"django.db.backends.{backend}", "NAME": url.database, "USER": url.username, "HOST": host}
     program = DJANGO_PROJECT + blocks(*SECTION, "python")[0] + last_line
-    return [sys.executable, "-c", program, json.dumps(settings), insert_for(engine)]
+    return [
+        *forking.python((*DJANGO_MODULES, "pymysql"), os.environ),
+        "-c",
+        program,
+        json.dumps(settings),
+        insert_for(engine),
+    ]
 
 
 @pytest.mark.slow
@@ -357,7 +365,8 @@ def script(engine: Engine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> s
 @pytest.mark.external
 @in_every_mode
 def test_shell_example_writes_only_with_the_latest_token(engine, sql_mode, script, lockd_server):
-    command = [sys.executable, "-m", "lockd", "run", "orders", "--", "sh", "-c", script]
+    python = forking.python(["lockd.cli.commands.run"], os.environ)
+    command = [*python, "-m", "lockd", "run", "orders", "--", "sh", "-c", script]
     assert_only_the_latest_holder_ships(engine, command, STALE_ERROR)
 
 

@@ -7,12 +7,22 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S
 from tests.support.examples import examples
 
 IS_FULL_SIZE = os.environ.get("FRAMEWORKS_FULL_SIZE") == "1"
 """`make suite NAME=frameworks` sets this variable. Otherwise the checks run at a small size."""
 EXAMPLE_ENDPOINTS = "db1:2080,db2:2080,db3:2080"
+
+DJANGO_MODULES = ("django.core.management.commands.migrate", "django.test", "psycopg", "lockd_client.client")
+DJANGO_ADMIN = """
+import os, sys
+from django.core.management import execute_from_command_line
+sys.path.insert(0, os.getcwd())
+execute_from_command_line(["django-admin", *sys.argv[1:]])
+"""
+"""Does the same as `python -m django` in a process that was forked with DJANGO_MODULES."""
 
 WITNESS = '''
 """Records each piece of work, and notices when two processes or threads do the same work at once."""
@@ -174,10 +184,13 @@ class Project:
         with path.open("a") as file:
             file.write(f"{text}\n")
 
-    def start(self, *module_and_arguments: str) -> subprocess.Popen[str]:
+    def start(self, module: str, *arguments: str) -> subprocess.Popen[str]:
         """Starts `python -m ...` in the project, with its output and errors in one pipe."""
+        command = [sys.executable, "-m", module]
+        if module == "django":
+            command = [*forking.python(DJANGO_MODULES, os.environ), "-c", DJANGO_ADMIN]
         return subprocess.Popen(
-            [sys.executable, "-m", *module_and_arguments],
+            [*command, *arguments],
             cwd=self.folder,
             env=self.environment,
             text=True,

@@ -19,10 +19,12 @@ from tests.client.frameworks.guides import IS_FULL_SIZE
 from tests.support.eventually import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.support.servers import serving
+from tests.support.tiers import mostly_long
 
 pytestmark = [pytest.mark.external, pytest.mark.slow]
 
 JOBS, WORKERS = (2000, 4) if IS_FULL_SIZE else (40, 2)
+POOLS = ["forkserver", "fork", "spawn", *(["dask", "joblib"] if IS_FULL_SIZE else [])]
 PROGRAM = Path(__file__).with_name("contenders.py")
 EXTRAS = Path(sys.prefix, "frameworks")
 """`make suite NAME=frameworks` installs its additional packages here."""
@@ -157,7 +159,7 @@ def test_uwsgi_worker_keeps_its_lock_in_a_c_call_while_its_parent_holds_another(
             observer.break_hold(holder.token, reason="The test has ended.", stop_within=0)
 
 
-@pytest.mark.parametrize("kind", ["fork", "forkserver", "spawn", *(["dask", "joblib"] if IS_FULL_SIZE else [])])
+@pytest.mark.parametrize("kind", mostly_long(POOLS, in_gate=2))
 def test_workers_of_a_pool_use_pickled_clients_and_locks(folder, observer, monkeypatch, kind):
     monkeypatch.setenv("CONTENDERS_CONNECT", "1")
     monkeypatch.setenv("PYTHONPATH", str(EXTRAS))

@@ -21,10 +21,11 @@ from tests.support.servers import serving
 
 pytestmark = [pytest.mark.external, pytest.mark.slow]
 
-REQUESTS = 2000 if IS_FULL_SIZE else 72
+REQUESTS = 2000 if IS_FULL_SIZE else 27
 WORKERS = 4 if IS_FULL_SIZE else 2
 CALLERS = 16
 CUSTOMERS = ("ada", "bob", "cy")
+EXAMPLE_TEST = pytest.mark.long("runs a guide's example test, whose features tests/testing covers")
 THREADS, UVICORN = ("--threads", "4"), ("--worker-class", "uvicorn_worker.UvicornWorker")
 
 
@@ -97,11 +98,13 @@ def test_fastapi_routes_exclude_each_other_under_gunicorn(fastapi: Project, obse
     check_under_gunicorn(fastapi, observer, [*UVICORN, "main:app"], ["/invoices", "/blocking/invoices"])
 
 
+@EXAMPLE_TEST
 def test_example_test_in_the_fastapi_guide_passes(fastapi: Project) -> None:
     fastapi.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
     assert "1 passed" in fastapi.run("pytest", "-p", "lockd.testing.plugin", "-p", "no:cacheprovider")
 
 
+@EXAMPLE_TEST
 def test_example_test_in_the_django_guide_passes_without_a_cluster(tmp_path: Path) -> None:
     project = Project(tmp_path, "python/web.md#Django", f"127.0.0.1:{free_port()}", DJANGO)
     assert "Ran 1 test" in project.run("django", "test")

@@ -9,13 +9,16 @@ from contextlib import contextmanager, suppress
 
 import psutil
 
-from tests.client.programs import PATH
+from tests.client.programs import CLIENT_MODULES, PATH
+from tests.support import forking
 from tests.support.eventually import eventually
 from tests.support.processes import kill_all
 
 HEAD = '''
 import ctypes, os, sys
 from lockd_client import *
+
+sys.stdout.reconfigure(line_buffering=True)
 
 def c_call():
     """Says so, and keeps the GIL until the test answers."""
@@ -26,9 +29,15 @@ def c_call():
 '''
 
 
-class Holder(psutil.Popen):
+class Holder(psutil.Process):
+    def __init__(self, program: subprocess.Popen[str]) -> None:
+        super().__init__(program.pid)
+        assert program.stdin is not None
+        assert program.stdout is not None
+        self.stdin, self.stdout = program.stdin, program.stdout
+
     def line(self) -> str:
-        return str(self.stdout.readline()).strip()
+        return self.stdout.readline().strip()
 
     def wait_until_busy(self) -> None:
         assert self.line() == "busy"
@@ -56,14 +65,15 @@ def _has_table(process: psutil.Process) -> bool:
 
 
 @contextmanager
-def holder(
-    script: str, environment: Mapping[str, str], *, first: str = "", under: tuple[str, ...] = ()
-) -> Iterator[Holder]:
+def holder(script: str, environment: Mapping[str, str], *, first: str = "") -> Iterator[Holder]:
     """Runs a script that can call `c_call()`. The code in `first` runs before the client is imported."""
-    command = [*under, sys.executable, "-u", "-c", first + HEAD + textwrap.dedent(script)]
-    with Holder(
-        command, env={**PATH, **environment}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-    ) as process:
+    command = [sys.executable, "-c", first + HEAD + textwrap.dedent(script)]
+    settings = PATH | {name: value for name, value in environment.items() if name.startswith(("LOCKD_", "PYTHONPATH"))}
+    preloaded = () if first or settings["PYTHONPATH"] != PATH["PYTHONPATH"] else CLIENT_MODULES
+    with forking.start(
+        command, preloaded, env=settings, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as program:
+        process = Holder(program)
         try:
             yield process
         finally:

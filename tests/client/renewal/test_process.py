@@ -78,8 +78,8 @@ def test_process_ends_when_the_last_client_is_garbage_collected(environment):
 
 def test_process_has_none_of_the_programs_descriptors_or_secrets(environment):
     secret = "s" * 40
-    first = "import os; reader, writer = os.pipe(); os.set_inheritable(writer, True)"
-    with holder(HOLDS, environment | {"LOCKD_TOKEN": secret}, first=first) as program:
+    script = "reader, writer = os.pipe(); os.set_inheritable(writer, True)" + HOLDS
+    with holder(script, environment | {"LOCKD_TOKEN": secret}) as program:
         program.wait_until_busy()
         process = program.renewal_process()
         assert secret not in f"{process.cmdline()} {process.environ()}"
@@ -145,6 +145,7 @@ def test_process_does_not_serve_a_program_that_has_given_up_its_privileges(node,
     if os.geteuid() != 0:
         pytest.skip("only root can change its user")
     script = """
+    sys.setswitchinterval(1000)
     client = LockdClient()
     client.lock("before", ttl=3).acquire()
     c_call()
@@ -153,7 +154,7 @@ def test_process_does_not_serve_a_program_that_has_given_up_its_privileges(node,
     client.lock("after", ttl=600).acquire()
     c_call()
     """
-    with holder(script, environment, first="import sys; sys.setswitchinterval(1000)") as program:
+    with holder(script, environment) as program:
         program.wait_until_busy()
         privileged = program.renewal_process()
         assert program.go_on() == "busy"
@@ -188,13 +189,14 @@ def test_process_serves_a_lock_that_was_taken_before_the_effective_user_changed(
     if os.geteuid() != 0:
         pytest.skip("only root can change its user")
     script = """
+    sys.setswitchinterval(1000)
     client = LockdClient()
     client.lock("before", ttl=6).acquire()
     ctypes.PyDLL(None).setegid(65534)
     ctypes.PyDLL(None).seteuid(65534)
     c_call()
     """
-    with holder(script, environment, first="import sys; sys.setswitchinterval(1000)") as program:
+    with holder(script, environment) as program:
         program.wait_until_busy()
         eventually(lambda: node.calls(lockd_pb2.RenewRequest))
 

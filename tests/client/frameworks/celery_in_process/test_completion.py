@@ -15,7 +15,6 @@ from kombu.exceptions import OperationalError
 
 from lockd_client import Lock, Unavailable
 from lockd_client.celery import LockedTask, UniqueTask
-from tests.support.tiers import mostly_slow
 
 pytestmark = pytest.mark.slow
 
@@ -99,15 +98,20 @@ class Experiment:
             self.broker.deliver(message)
 
 
+FURTHER_FAULT = pytest.mark.long("injects another fault at a step that the gate interrupts")
+
+
 def cases():
     for kind, steps in STEPS.items():
         for step in steps:
             # Celery hides a signal receiver's exception from everyone, and acknowledges the message.
             for error in (SystemExit,) if step in SIGNALS else (SystemExit, OperationalError, ConnectionError):
-                yield kind, step, error
+                is_repeated = kind in ("chain", "chord") and step in AFTER_SUCCESS[1:]
+                is_unlikely = error is OperationalError and step != "send_task"  # It comes from the broker.
+                yield pytest.param(kind, step, error, marks=FURTHER_FAULT if is_repeated or is_unlikely else ())
 
 
-@pytest.mark.parametrize(("kind", "step", "error"), mostly_slow(cases(), quick_every=7))
+@pytest.mark.parametrize(("kind", "step", "error"), list(cases()))
 def test_redelivered_locked_task_completes_whatever_a_plain_task_completes(broker, monkeypatch, kind, step, error):
     steps, state = Experiment(broker, Task, monkeypatch).run(kind, step, error)
     if step == "store_result":
