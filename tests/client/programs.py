@@ -20,7 +20,10 @@ def python() -> list[str]:
 
 
 def run(script: str, node: FakeNode, *, fresh: bool = False) -> str:
-    """Runs a script, and returns its output. It must be `fresh` if it matters when it imports the client."""
+    """Runs a script, and returns its output.
+
+    It must be `fresh` if it matters when it imports the client, or that the interpreter finalizes its objects.
+    """
     env = PATH | {"LOCKD_ENDPOINTS": node.endpoint}
     program = [*([sys.executable] if fresh else python()), "-c", textwrap.dedent(script)]
     done = subprocess.run(program, env=env, capture_output=True, text=True, timeout=TIMEOUT_S)

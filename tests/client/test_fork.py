@@ -367,7 +367,7 @@ def test_fork_leaves_the_parents_stream_and_watch_open(node: FakeNode) -> None:
         print(next(events).revision)
         lock.release()
     """
-    assert run(script, node).split() == ["1", "2"]
+    assert run(script, node, fresh=True).split() == ["1", "2"]
     assert len(node.peers_of_streams) == 1
     assert len(node.calls(lockd_pb2.WatchRequest)) == 1
 

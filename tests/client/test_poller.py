@@ -428,7 +428,7 @@ def test_daemon_that_closes_all_descriptors_can_use_a_new_client_and_keeps_its_f
         with LockdClient() as client:
             print(client.is_locked("a"))
     """
-    assert run(script, node) == "False\n"
+    assert run(script, node, fresh=True) == "False\n"
     assert [file.read_text() for file in tmp_path.glob("*.out")] == ["kept"] * 8
 
 
