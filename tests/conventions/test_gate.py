@@ -11,6 +11,8 @@ from tests.conventions.sources import ROOT
 
 pytestmark = pytest.mark.slow
 
+TOOL = pytest.mark.long("tests a tool of the tests, in a pytest of its own")
+
 TESTS = """\
 import pytest
 
@@ -64,21 +66,25 @@ def test_gate_leaves_out_only_marked_tests_and_prints_their_reasons(tmp_path):
         assert f" 1 {reason}\n" in done.stdout
 
 
+@TOOL
 def test_quick_tests_include_none_that_the_gate_leaves_out(tmp_path):
     assert passed(run(tmp_path, TESTS, "-m", "not (slow or external)")) == ["test_quick"]
 
 
+@TOOL
 def test_parameter_that_only_mentions_a_server_adds_no_marker(tmp_path):
     tests = TESTS + '@pytest.mark.parametrize("page", ["the-redis-port.md"])\ndef test_links(page): pass\n'
     assert "test_links[the-redis-port.md]" in passed(run(tmp_path, tests, "-m", "not (slow or external)"))
 
 
+@TOOL
 def test_gate_refuses_a_marker_without_a_reason(tmp_path):
     done = run(tmp_path, TESTS.replace('("takes a year")', ""), "-p", "tests.support.gate")
     assert done.returncode == pytest.ExitCode.USAGE_ERROR
     assert "test_long must say why it leaves the gate" in done.stderr
 
 
+@TOOL
 def test_gate_prints_the_seconds_and_the_number_of_tests_for_each_folder(tmp_path):
     for folder in ("tests/raft", "tests/raft/transport"):
         (tmp_path / folder).mkdir(parents=True)

@@ -9,6 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.conventions.sources import ROOT
+from tests.support.tiers import mostly_long
+
+TOOL = pytest.mark.long("tests a tool of the tests, in a pytest of its own")
 
 SKIPPED = """\
 import pytest
@@ -51,12 +54,18 @@ def run(folder: Path, ci: str, allowed: str, tests: str = SKIPPED) -> subprocess
 
 @pytest.mark.parametrize(
     ("ci", "allowed", "code"),
-    [
-        ("true", "", 1),
-        ("true", "test_disk.py::test_missing_disk_causes_a_skip[slow] | no such disk here | make disk\n", 1),
-        ("true", "# all of them\ntest_disk.py::test_missing_disk_causes_a_skip | no such disk here | make disk\n", 0),
-        ("", "", 0),
-    ],
+    mostly_long(
+        [
+            ("true", "", 1),
+            ("true", "test_disk.py::test_missing_disk_causes_a_skip[slow] | no such disk here | make disk\n", 1),
+            (
+                "true",
+                "# all of them\ntest_disk.py::test_missing_disk_causes_a_skip | no such disk here | make disk\n",
+                0,
+            ),
+            ("", "", 0),
+        ]
+    ),
 )
 @pytest.mark.slow
 def test_a_skipped_test_fails_ci_unless_it_is_allowed(tmp_path, ci, allowed, code):
@@ -66,7 +75,7 @@ def test_a_skipped_test_fails_ci_unless_it_is_allowed(tmp_path, ci, allowed, cod
     assert (refused in done.stdout) == (code == 1)
 
 
-@pytest.mark.slow
+@TOOL
 def test_a_test_that_starts_another_program_fails_unless_it_is_marked_external(tmp_path):
     output = run(tmp_path, "", "", TIERS).stdout
     assert "1 failed, 2 passed" in output, output
@@ -95,6 +104,6 @@ def test_case(database, request):
 """
 
 
-@pytest.mark.slow
+@TOOL
 def test_slow_but_first_keeps_the_first_case_that_needs_no_other_program(tmp_path):
     assert "3 passed" in run(tmp_path, "", "", CASES).stdout

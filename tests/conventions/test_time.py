@@ -1,11 +1,12 @@
 """Checks that no test fails merely because the machine is slow or stalls."""
 
 import ast
+import re
 from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.conventions.sources import place, python_files, tree
+from tests.conventions.sources import place, python_files
 from tests.support.eventually import TIMEOUT_S
 
 SHORTEST_TIMEOUT_S = TIMEOUT_S / 2
@@ -55,9 +56,22 @@ def is_elapsed_time(node: ast.expr) -> bool:
     return False
 
 
+CANDIDATES = {
+    short_waits: re.compile(
+        r"(wait|result|exception|timeout)\(\s*\d|timeout(_s)?=\d|(wait_for|eventually)\((\n|.*, \d)"
+    ),
+    upper_bounds: re.compile(r"(monotonic|perf_counter|time)\(\)\s+-"),
+}
+"""Only the files with such a text can break each rule. Parsing all the tests would take seconds."""
+
+
+def breaches(rule: Callable[[ast.AST], Iterator[int]], source: str) -> list[int]:
+    return list(rule(ast.parse(source))) if CANDIDATES[rule].search(source) else []
+
+
 def violations(rule: Callable[[ast.AST], Iterator[int]]) -> list[str]:
     files = [path for path in python_files("tests") if path.name.startswith("test_")]
-    return [place(path, line) for path in files for line in rule(tree(path))]
+    return [place(path, line) for path in files for line in breaches(rule, path.read_text())]
 
 
 @pytest.mark.slow
@@ -77,6 +91,7 @@ def test_tests_put_no_upper_bound_on_elapsed_time():
         ("future.result(timeout=2.5)", False),
         ("asyncio.wait_for(read(), 1)", False),
         ("eventually(is_free, 10)", False),
+        ("eventually(\n    is_free,\n    10,\n)", False),
         ("assert time.monotonic() - began < 3", False),
         ("assert 3 >= time.monotonic() - began > 1", False),
         ("assert done.wait(TIMEOUT_S)", True),
@@ -87,5 +102,5 @@ def test_tests_put_no_upper_bound_on_elapsed_time():
     ],
 )
 def test_timing_rules_reject_only_code_that_a_stall_can_break(code: str, is_allowed: bool):
-    found = [*short_waits(ast.parse(code)), *upper_bounds(ast.parse(code))]
+    found = [*breaches(short_waits, code), *breaches(upper_bounds, code)]
     assert found == ([] if is_allowed else [1])
