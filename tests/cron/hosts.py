@@ -27,7 +27,7 @@ class Hosts:
 
     def start(self, *options, is_awaited=True, **more):
         log = self._folder / f"log{len(self.started)}"
-        self.started.append(Scheduler(self.crontab, log, self.environment, self.clock, *options, **more))
+        self.started.append(Scheduler(self.crontab, log, self.environment, self.clock, *options, forks=True, **more))
         if is_awaited:
             self.started[-1].wait_for("lockd cron: connected to the cluster")
         return self.started[-1]

@@ -13,8 +13,10 @@ from pathlib import Path
 import psutil
 
 from tests.cli.command import FOLDERS
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S, eventually
 
+_PRELOADED = "tests.cron.preloaded"
 _SITE = """\
 import pathlib
 from lockd_client import clock
@@ -49,6 +51,11 @@ class FakeClock:
         (folder / "sitecustomize.py").write_text(_SITE)
         self.set(now)
 
+    @property
+    def is_plain(self) -> bool:
+        """Whether no test has added code to the start of those processes."""
+        return (self.folder / "sitecustomize.py").read_text() == _SITE
+
     def set(self, now: float) -> None:
         self.now = now
         replace_file(self.folder / "now", str(now))
@@ -67,22 +74,24 @@ class Scheduler:
         under: Sequence[str] = (),
         stdout: int | None = None,
         code: str = FOLDERS,
+        forks: bool = False,
     ) -> None:
-        """Starts the scheduler. `code` is the PYTHONPATH with the release to run."""
+        """Starts the scheduler. `code` is the PYTHONPATH with the release to run.
+
+        With `forks`, it is forked from a server, unless it has a wrapper, other code or a customised start.
+        """
         path = os.pathsep.join([str(clock.folder), code]) if clock else code
-        command = [
-            *under,
-            sys.executable,
-            *(("-c", _FAST) if clock else ("-m", "lockd")),
-            "cron",
-            *options,
-            str(crontab),
-        ]
+        command = [*under, sys.executable, *(("-c", _FAST) if clock else ("-m", "lockd"))]
+        preload = []
+        if forks and clock and clock.is_plain and code == FOLDERS and forking.can_fork(command):
+            path, preload = code, [_PRELOADED]
+            command[-1] = f"from {_PRELOADED} import main; main({str(clock.folder)!r})"
         self._log = log
         self._seen: set[psutil.Process] = set()
         with log.open("ab") as file:
-            self.process = subprocess.Popen(
-                command,
+            self.process = forking.start(
+                [*command, "cron", *options, str(crontab)],
+                preload,
                 env={**environment, "PYTHONPATH": path, "TZ": "UTC", "HOME": str(crontab.parent)},
                 cwd=log.parent,
                 stdin=subprocess.DEVNULL,
