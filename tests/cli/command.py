@@ -62,10 +62,16 @@ FOLDERS = os.pathsep.join([str(ROOT), *(str(Path(package.__path__[0]).parent) fo
 
 CLI_MODULES = (
     "tests.cli.program",
+    "difflib",
+    "zoneinfo",
     "lockd_client.client",
+    "lockd_client._schedules.cron",
+    "lockd.cli.commands.locks",
+    "lockd.cli.commands.queries",
     "lockd.cli.commands.run",
-    "lockd.run.execution",
-    "grpc._channel",
+    "lockd.cli.mistaken_command",
+    "lockd.cli.output.tables",
+    "lockd.cli.stops",
 )
 """The modules that are imported before `lockd` is forked."""
 

@@ -3,12 +3,13 @@
 import os
 import signal
 import sys
+from pathlib import Path
 
 import psutil
 import pytest
 
 from lockd_client.proto import lockd_pb2
-from tests.cli.command import FOLDERS
+from tests.cli.command import CLI_MODULES, FOLDERS
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.client.fake_node import FakeNode
@@ -17,8 +18,11 @@ from tests.support.eventually import eventually
 
 ENDLESS = "while :; do sleep 0.05; done"
 
-RENEWS_OFTEN = f"from lockd_client._engine import leases; leases.RENEWALS_PER_TTL = {LONG_TTL_S}; {MAIN}"
-"""A program that runs `lockd`, and renews a lease of LONG_TTL_S every second."""
+RENEWS_OFTEN = f"from lockd_client._engine import leases; leases.RENEWALS_PER_TTL = {4 * LONG_TTL_S}; {MAIN}"
+"""A program that runs `lockd`, and renews a lease of LONG_TTL_S four times a second."""
+
+LOSES_QUICKLY = f"from lockd.run import loss_reason; loss_reason.SEARCH_TIMEOUT_S = 0.1; {RENEWS_OFTEN}"
+"""This program also gives up soon on the reason for a loss, which a fake node does not know."""
 
 
 def ended_by(number: int) -> int:
@@ -35,7 +39,8 @@ def is_alive(pid: int) -> bool:
 
 def on_a_terminal(node: FakeNode, *command: str) -> Terminal:
     env = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "PATH": os.environ["PATH"], "PS1": "$ "}
-    return Terminal(command, env | {"LOCKD_CONFIG": os.devnull, "LC_ALL": "C.UTF-8", "TERM": "dumb", "HISTFILE": ""})
+    env |= {"LOCKD_CONFIG": os.devnull, "LC_ALL": "C.UTF-8", "TERM": "dumb", "HISTFILE": ""}
+    return Terminal(command, env, CLI_MODULES)
 
 
 def shell(node: FakeNode) -> Terminal:
@@ -55,8 +60,8 @@ def lockd_run(script: str, *options: str) -> tuple[str, ...]:
 
 
 def renewing_run(script: str, *options: str) -> tuple[str, ...]:
-    """Returns a `lockd run` command that renews its lock every second, with a TTL that outlasts any stall."""
-    return run_of(("sh", "-c", script), "--ttl", str(LONG_TTL_S), *options, code=RENEWS_OFTEN)
+    """Returns a `lockd run` command that renews its lock often, with a TTL that outlasts any stall."""
+    return run_of(("sh", "-c", script), "--ttl", str(LONG_TTL_S), *options, code=LOSES_QUICKLY)
 
 
 def run_of(command: tuple[str, ...], *options: str, code: str = MAIN) -> tuple[str, ...]:
@@ -68,6 +73,13 @@ def redirected(command: tuple[str, ...], how: str, first: str = "") -> tuple[str
     return ("sh", "-c", f'{first}exec "$@" {how}', "sh", *command)
 
 
+def logging_to(file: Path, command: tuple[str, ...]) -> tuple[str, ...]:
+    """Returns a Python command with its stderr redirected. Unlike one with `redirected()`, it can be forked."""
+    python, option, code, *arguments = command
+    setup = f"import os; fd = os.open({str(file)!r}, os.O_WRONLY | os.O_CREAT); os.dup2(fd, 2); os.close(fd)"
+    return python, option, f"{setup}\n{code}", *arguments
+
+
 def renews_from_now_on(node: FakeNode) -> bool:
     before = len(node.calls(lockd_pb2.RenewRequest))
     return eventually(lambda: len(node.calls(lockd_pb2.RenewRequest)) > before)
@@ -76,7 +88,7 @@ def renews_from_now_on(node: FakeNode) -> bool:
 def of_another_user(script: str) -> tuple[str, ...]:
     """Returns a `lockd run` command that runs a script as another user, and lacks the right to signal it."""
     becomes = ("setpriv", f"--reuid={NOBODY}", "--clear-groups", "sh", "-c", script)
-    return ("setpriv", "--bounding-set=-kill", *run_of(becomes, "--ttl", str(LONG_TTL_S), code=RENEWS_OFTEN))
+    return ("setpriv", "--bounding-set=-kill", *run_of(becomes, "--ttl", str(LONG_TTL_S), code=LOSES_QUICKLY))
 
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="root alone becomes another user")

@@ -5,21 +5,39 @@ import shlex
 import signal
 import subprocess
 import sys
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from tests.cli.command import CLI_MODULES, FOLDERS
 from tests.cli.stacks import MAIN
 from tests.support import forking
 from tests.support.eventually import TIMEOUT_S
 
+_PROGRAM = f"import sys; sys.argv[0] = 'lockd'; {MAIN}"
 _WAIT_FOR = '#!/bin/sh\nuntil [ -e "$1" ]; do sleep 0.05; done\n'
 
 
+def python_with_lockd(environment: Mapping[str, str]) -> str:
+    """Returns the words with which a shell forks `python` from a server that has imported lockd."""
+    return shlex.join(forking.python(CLI_MODULES, environment))
+
+
+def forked_lockd(environment: Mapping[str, str]) -> str:
+    """Returns a script that forks `lockd`. That starts faster, but is no child of its caller and gets no signals."""
+    return f'#!/bin/sh\nexec {python_with_lockd(environment)} -c "{_PROGRAM}" "$@"\n'
+
+
 class Shell:
-    """Starts scripts in `folder`, with `lockd` on the PATH. They can also call `await FILE` to wait for a file."""
+    """Starts scripts in `folder`, with `lockd` on the PATH. They can also call `await FILE` to wait for a file.
+
+    A `lockd` that the script itself calls is forked from a server. If another program starts it, as in `nohup lockd`
+    or inside `lockd run`, it is a real child of that program. So write `env lockd` if a test needs a real start.
+    """
 
     def __init__(self, folder: Path, endpoints: str, *, forks: bool = False) -> None:
-        """With `forks`, `lockd` starts faster, but is no child of the script and gets none of its signals."""
+        """With `forks`, even the `lockd` that other programs start is forked."""
         self.folder, programs = folder, folder / "bin"
         programs.mkdir()
         self._environment = {
@@ -30,31 +48,27 @@ class Shell:
             "TMPDIR": str(folder),
             "XDG_STATE_HOME": str(folder),
         }
-        lockd = f"#!{sys.executable}\n{MAIN}\n"
-        if forks:
-            command = [
-                *forking.python(CLI_MODULES, self._environment),
-                "-c",
-                f"import sys; sys.argv[0] = 'lockd'; {MAIN}",
-            ]
-            lockd = f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n'
+        lockd = forked_lockd(self._environment) if forks else f"#!{sys.executable}\n{MAIN}\n"
         for name, text in {"lockd": lockd, "await": _WAIT_FOR}.items():
             (programs / name).write_text(text)
             (programs / name).chmod(0o755)
         self._started: list[subprocess.Popen[str]] = []
 
-    def start(self, script: str) -> subprocess.Popen[str]:
-        """Starts a script in a process group of its own, like a job of an interactive shell."""
-        process = subprocess.Popen(
-            ["sh", "-c", script],
-            cwd=self.folder,
-            env=self._environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            text=True,
-            process_group=0,
-        )
+    def start(self, script: str, setup: str = "") -> subprocess.Popen[str]:
+        """Starts a script in a process group of its own, like a job of an interactive shell.
+
+        If it begins with `exec lockd`, the result is the process of `lockd`, which first runs the Python code `setup`.
+        """
+        streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        options: dict[str, Any] = {"cwd": self.folder, "env": self._environment, "process_group": 0, **streams}
+        if script.startswith("exec lockd "):
+            shell = ["sh", "-c", script.replace("lockd", '"$@"', 1), "sh"]
+            command = [sys.executable, "-c", f"{setup}\n{_PROGRAM}"]
+            process = forking.start(command, CLI_MODULES, under=shell, text=True, **options)
+        else:
+            assert not setup
+            alias = shlex.quote(f'{python_with_lockd(self._environment)} -c "{_PROGRAM}"')
+            process = subprocess.Popen(["sh", "-c", f"alias lockd={alias}\n{script}"], text=True, **options)
         self._started.append(process)
         return process
 
@@ -63,7 +77,7 @@ class Shell:
 
     def close(self) -> None:
         for process in self._started:
-            with process:
+            with process, suppress(ProcessLookupError):
                 if process.poll() is None:
                     os.killpg(process.pid, signal.SIGKILL)
 

@@ -2,30 +2,31 @@
 
 import os
 import select
-import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
 
+from tests.support import forking
 from tests.support.eventually import TIMEOUT_S
 
-LOGIN = "import os, sys; os.login_tty(0); os.close(int(sys.argv[1])); os.execvp(sys.argv[2], sys.argv[2:])"
-"""Runs a command in a new session on the terminal. `pty.fork()` could deadlock, because the tests have threads."""
+LOGIN = "import os, sys; os.login_tty(0); os.write(1, bytes(1))"
+"""Starts a new session on the terminal, and says so. `pty.fork()` could deadlock, because the tests have threads."""
 
 
 class Terminal:
     """A context manager for a program on a pseudo-terminal. It kills the program on exit."""
 
-    def __init__(self, command: Sequence[str], env: Mapping[str, str]) -> None:
+    def __init__(self, command: Sequence[str], env: Mapping[str, str], preload: Sequence[str] = ()) -> None:
+        """Starts the command. With `preload`, a `python -c` is forked from a server that has imported those modules."""
         self._fd: int | None  # None: hung up
         self._fd, terminal = os.openpty()
-        reader, writer = os.pipe()
-        login = [sys.executable, "-I", "-S", "-c", LOGIN, str(writer), *command]
-        self._process = subprocess.Popen(login, env=env, stdin=terminal, pass_fds=[writer])
+        if preload and tuple(command[:2]) == (sys.executable, "-c"):
+            login = [sys.executable, "-c", f"{LOGIN}\n{command[2]}", *command[3:]]
+        else:
+            login = [sys.executable, "-I", "-S", "-c", f"{LOGIN}; os.execvp(sys.argv[1], sys.argv[1:])", *command]
+        self._process = forking.start(login, preload, env=env, stdin=terminal, stdout=terminal, stderr=terminal)
         os.close(terminal)
-        os.close(writer)
-        os.read(reader, 1)  # Returns once the session has its terminal.
-        os.close(reader)
+        assert os.read(self._fd, 1) == b"\0"  # The session now has its terminal.
         self.pid = self._process.pid
         self.text = ""
         self._read_to = 0

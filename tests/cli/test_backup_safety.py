@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -23,6 +24,7 @@ from lockd.cli.output import terminal
 from lockd_client.proto import lockd_pb2 as pb
 from tests.cli.backups import SAMPLE, Node, with_head
 from tests.cli.command import NOWHERE, Process, run
+from tests.cli.shell import Shell
 from tests.client.fake_node import Fail
 from tests.support.backups import read
 from tests.support.eventually import TIMEOUT_S
@@ -157,15 +159,20 @@ def test_backup_keeps_a_previous_one_with_data_that_it_lacks(
 
 
 @pytest.mark.slow
-def test_documented_listing_shows_when_each_hourly_or_kept_backup_was_taken(node: Node, tmp_path: Path):
+def test_documented_listing_shows_when_each_hourly_or_kept_backup_was_taken(
+    node: Node, tmp_path: Path, tmp_path_factory
+):
     """The cluster is lost after 10:00, and the next backup takes the name of the oldest one."""
     newest, oldest = "2030-03-02 10:00:00 UTC", "2030-03-01 11:00:00 UTC"
     for name, taken in ("lockd-10.backup", newest), ("lockd-11.backup", oldest):
         (tmp_path / name).write_bytes(b"".join(with_head(cluster_id="00000000000000ab", taken=taken)))
     assert backup([node], tmp_path / "lockd-11.backup").exit_code == 0
     (listing,) = blocks("operations/backup.md", "Choose a backup", "sh")
-    script = listing.replace("/backups", str(tmp_path)).replace("lockd ", f"{sys.executable} -m lockd ")
-    needed, _, kept = subprocess.check_output(["sh", "-ec", script], text=True, timeout=TIMEOUT_S).splitlines()
+    script = listing.replace("/backups", str(tmp_path))
+    with closing(Shell(tmp_path_factory.mktemp("shell"), NOWHERE)) as sh:
+        code, stdout, stderr = sh.run(f"set -e\n{script}")
+    assert code == 0, stderr
+    needed, _, kept = stdout.splitlines()
     assert newest in needed
     assert oldest in kept
 

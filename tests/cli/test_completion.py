@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from lockd.cli.completion.shells import SCRIPTS
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import FOLDERS, NOWHERE, run
 from tests.cli.completing import answered
+from tests.cli.shell import python_with_lockd
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
 from tests.support.eventually import TIMEOUT_S
@@ -99,15 +99,15 @@ def test_bash_completion_inserts_nothing_that_the_shell_would_run(node: FakeNode
 def bash_replies(node: FakeNode, tmp_path: Path, line: str, words: list[str]) -> list[str]:
     """Returns what the completion script offers for a line, which bash has split into these words."""
     lockd = tmp_path / "lockd"
+    env = {**os.environ, "PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint}
     patient = f"from lockd.cli.completion import candidates; candidates.TIMEOUT_S = {TIMEOUT_S}; {MAIN}"
-    lockd.write_text(f"#!/bin/sh\nexec {sys.executable} -c '{patient}'\n")
+    lockd.write_text(f"#!/bin/sh\nexec {python_with_lockd(env)} -c '{patient}'\n")
     lockd.chmod(0o755)
     asked = """
         eval "$1"; COMP_LINE=$2 COMP_POINT=${#2} COMP_CWORD=$(($# - 4)) command=$3; shift 3; COMP_WORDS=("$@")
         _lockd "$command"; printf '%s\n' "${COMPREPLY[@]}"
     """
     arguments = ["bash", "--norc", "-c", asked, "bash", SCRIPTS["bash"], line, str(lockd), *words]
-    env = {**os.environ, "PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint}
     done = subprocess.run(arguments, env=env, capture_output=True, text=True, check=True)
     return done.stdout.split("\n")[:-1]
 

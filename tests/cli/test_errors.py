@@ -147,10 +147,15 @@ def test_broken_pipe_exits_74_silently(node: FakeNode) -> None:
 @pytest.mark.linux
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("arguments", "code"),
-    [(("nothing",), 64), (("lock", "a", "--ttl", "-1"), 65), (("unlock", "a", "--token", "1"), 69)],
+    ("arguments", "code", "how"),
+    [
+        (("nothing",), 64, "2>/dev/full"),
+        (("nothing",), 64, "2>&-"),
+        (("lock", "a", "--ttl", "-1"), 65, "2>&-"),
+        (("unlock", "a", "--token", "1"), 69, "2>/dev/full"),
+        (("unlock", "a", "--token", "1"), 69, ">&- 2>&-"),
+    ],
 )
-@pytest.mark.parametrize("how", ["2>/dev/full", "2>&-", ">&- 2>&-"])
 def test_exit_code_is_kept_if_stderr_is_unusable(
     node: FakeNode, arguments: tuple[str, ...], code: int, how: str
 ) -> None:

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 import socket
 import sys
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from scripts.manual import DOCS
-from tests.cli.command import FOLDERS
+from tests.cli.command import CLI_MODULES, FOLDERS
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.support.cluster import running
@@ -40,6 +41,13 @@ def commands(page: str) -> list[tuple[str, str]]:
     return [(each.partition("\n")[0], each.partition("\n")[2]) for each in re.split(r"^\$ ", lines, flags=re.M)[1:]]
 
 
+def to_execute(command: str) -> list[str]:
+    """Leaves out the shell if a command does not need one, so that `lockd` can be forked."""
+    if command.startswith("lockd ") and not re.search(r"[$;|&<>#]", re.sub(r"'.*?'", "", command)):
+        return [sys.executable, "-c", MAIN, *shlex.split(command)[1:]]
+    return ["bash", "-c", command]
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("page", ["operations/capacity.md", "reference/cli.md", "jobs/run.md"])
 def test_documented_commands_print_the_documented_output(
@@ -60,7 +68,7 @@ def test_documented_commands_print_the_documented_output(
             "COLUMNS": "120",
         }
         for command, shown in commands(page):
-            with Terminal(["bash", "-c", command], env) as terminal:
+            with Terminal(to_execute(command), env, CLI_MODULES) as terminal:
                 terminal.ends_with()
             text = terminal.text.replace("\r\n", "\n").replace(f"ann@{socket.gethostname()}", "ann@web1")
             assert settled(text) == settled(shown), command

@@ -20,6 +20,7 @@ import yaml
 from lockd.testing import InProcessLockd
 from lockd_client import LockdClient
 from tests.cli.command import FOLDERS, Started
+from tests.cli.shell import forked_lockd
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
 from tests.support import examples
@@ -61,7 +62,12 @@ class Hosts:
         self.root, self._lockd = root, lockd
         self._log, self._end = root / "log", root / "end"
         self._log.touch()
-        self.program("lockd", f'#!/bin/sh\nexec {sys.executable} -c "{MAIN}" "$@"\n', installed_in)
+        self._installed_in = installed_in
+        self.program("lockd", forked_lockd({**os.environ, "PYTHONPATH": FOLDERS}), installed_in)
+
+    def use_real_starts(self) -> None:
+        """Makes `lockd` the process that its caller has started, so that a test can signal it."""
+        self.program("lockd", f'#!/bin/sh\nexec {sys.executable} -c "{MAIN}" "$@"\n', self._installed_in)
 
     def program(self, name: str, text: str = WORK, directory: str = PIP) -> None:
         path = Path(f"{self.root}{directory}", name)
@@ -262,6 +268,7 @@ def test_systemctl_stop_signals_the_program_through_lockd_and_fails_no_unit(
     service = unit(heading)["Service"]
     assert service["KillMode"] == "mixed", "by default, systemd signals the program too, which then gets SIGTERM twice"
     clean = {0, *map(int, service["SuccessExitStatus"].split())}
+    hosts.use_real_starts()
     hosts.program(name.partition("/")[2], LOGS_SIGTERM)
     with hosts.starts_unit(heading) as running:
         eventually(hosts.log)
@@ -339,6 +346,7 @@ def test_database_migration_example_runs_on_one_replica_at_a_time(hosts: Hosts, 
 def test_leader_election_example_fails_over_when_the_leading_host_dies(
     hosts: Hosts, lockd_server: InProcessLockd, lockd_client: LockdClient
 ) -> None:
+    hosts.use_real_starts()
     hosts.program("scheduler")
     with hosts.starts_unit(LEADER) as first:
         eventually(hosts.log)

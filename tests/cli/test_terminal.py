@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from lockd_client import LockdClient
-from tests.cli.command import FOLDERS, run
+from tests.cli.command import CLI_MODULES, FOLDERS, run
 from tests.cli.stacks import MAIN
 from tests.cli.terminal import Terminal
 from tests.support.cluster import running
@@ -27,7 +27,7 @@ def endpoint(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 def typed(endpoint: str, *arguments: str) -> Terminal:
     env = {**os.environ, "PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": endpoint, "COLUMNS": str(WIDTH)}
-    return Terminal([sys.executable, "-c", MAIN, *arguments], env)
+    return Terminal([sys.executable, "-c", MAIN, *arguments], env, CLI_MODULES)
 
 
 def read(endpoint: str, *arguments: str) -> tuple[int, str]:

@@ -61,7 +61,7 @@ def test_work_in_another_session_dies_if_the_run_is_terminated_and_then_killed(s
 
 
 def test_work_in_another_session_has_ended_when_the_run_of_a_killed_watchdog_exits(sh, worker):
-    process, work = sh.start(f"exec lockd run a -- setsid --wait {WORK} >&- 2> stderr"), worker()
+    process, work = sh.start(f"exec env lockd run a -- setsid --wait {WORK} >&- 2> stderr"), worker()
     watchdog_of(process).kill()
     assert finish(process)[0] == 128 + signal.SIGKILL
     assert has_ended(work)

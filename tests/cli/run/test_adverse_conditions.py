@@ -23,6 +23,7 @@ from tests.cli.running import (
     as_root,
     is_alive,
     lockd_run,
+    logging_to,
     of_another_user,
     on_a_terminal,
     quoted,
@@ -50,7 +51,7 @@ def is_watchdog(process: psutil.Process) -> bool:
 
 def test_a_terminal_that_hangs_up_ends_the_command(node: FakeNode, tmp_path: Path) -> None:
     said = tmp_path / "said"
-    with on_a_terminal(node, *redirected(lockd_run(f"echo ready; {ENDLESS}"), f"2>{said}")) as terminal:
+    with on_a_terminal(node, *logging_to(said, lockd_run(f"echo ready; {ENDLESS}"))) as terminal:
         terminal.sees("ready")
         terminal.hang_up()
         assert (terminal.ends_with(), said.read_text()) == (128 + signal.SIGHUP, "")
@@ -84,7 +85,7 @@ def test_terminal_hangup_removes_a_waiting_lockd_run_from_the_lock_queue(node: F
     ran, said = tmp_path / "ran", tmp_path / "said"
     with LockdClient(port=node.port) as client:
         client.try_lock("a", ttl=0)
-        with on_a_terminal(node, *redirected(lockd_run(f"touch {ran}"), f"2>{said}")) as terminal:
+        with on_a_terminal(node, *logging_to(said, lockd_run(f"touch {ran}"))) as terminal:
             eventually(lambda: node.state.waiters)
             terminal.hang_up()
             assert (terminal.ends_with(), said.read_text().strip()) == (130, "lockd: interrupted")
@@ -175,7 +176,7 @@ def test_run_returns_the_exit_code_of_a_command_in_its_own_unix_session(
     """With --ctty, the new session takes the terminal, which hangs up when that session ends."""
     said = tmp_path / "said"
     run = lockd_run(f"exec setsid {how} sh -c 'echo ready; read x; exit 7'")
-    with on_a_terminal(node, *redirected(run, f"2>{said}")) as terminal:
+    with on_a_terminal(node, *logging_to(said, run)) as terminal:
         terminal.sees("ready")
         terminal.type("\n")
         assert (terminal.ends_with(), said.read_text()) == (7, "")

@@ -36,7 +36,7 @@ def test_killing_run_kills_all_descendants_but_daemons_before_the_lock_expires(
 ) -> None:
     lines = [f"setsid --fork {WORK} daemon >&- 2>&-", *DESCENDANTS.values(), "wait"]
     (sh.folder / "job").write_text("\n".join(lines))
-    process = sh.start("exec lockd run a -- sh job")
+    process = sh.start("exec env lockd run a -- sh job")
     daemon, workers = worker(sh, "daemon"), [worker(sh, name) for name in DESCENDANTS]
     try:
         (watchdog,) = [each for each in psutil.Process(process.pid).children() if "watchdog" in each.name()]

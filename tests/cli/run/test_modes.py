@@ -70,6 +70,7 @@ def test_run_signals_the_command_once_for_a_waiter_and_once_for_a_release_reques
     assert finish(waiter) == (0, "next\n", "")
 
 
+@pytest.mark.forked_lockd
 def test_nested_lockd_run_is_not_blocked_by_a_pending_prefix_freeze(sh: Shell, lockd_client: LockdClient) -> None:
     job = sh.start("lockd run db/a --slots 2 -- sh -c 'await go; lockd run db/b -- printenv LOCKD_SLOTS'")
     eventually(lambda: lockd_client.is_locked("db/a"))

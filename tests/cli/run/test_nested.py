@@ -28,6 +28,7 @@ def test_a_nested_run_of_the_same_lock_is_refused(sh: Shell, lockd_client: Lockd
 
 
 @pytest.mark.slow
+@pytest.mark.forked_lockd
 def test_nested_run_that_would_deadlock_on_opposite_lock_order_is_refused_with_the_wait_chain(
     sh: Shell, lockd_client: LockdClient
 ) -> None:
@@ -52,6 +53,7 @@ def test_nested_run_that_would_deadlock_on_opposite_lock_order_is_refused_with_t
 
 
 @pytest.mark.slow
+@pytest.mark.forked_lockd
 def test_parallel_runs_nested_in_one_lockd_run_take_turns_on_the_same_lock(
     sh: Shell, lockd_client: LockdClient
 ) -> None:
@@ -63,6 +65,7 @@ def test_parallel_runs_nested_in_one_lockd_run_take_turns_on_the_same_lock(
 
 
 @pytest.mark.slow
+@pytest.mark.forked_lockd
 def test_nested_lockd_run_on_its_parents_lock_reports_a_deadlock_even_while_a_sibling_runs(sh: Shell) -> None:
     jobs = 'lockd run x -- sh -c "touch held; await go" & await held; lockd run a -- echo ran; echo $?; touch go; wait'
     _, stdout, stderr = sh.run(f"lockd run a --owner ann -- sh -c '{jobs}'")
@@ -104,6 +107,7 @@ def test_nested_lockd_run_that_is_independent_of_its_parent_can_wait_for_the_par
 
 
 @pytest.mark.slow
+@pytest.mark.forked_lockd
 def test_nested_run_with_a_minimum_hold_time_is_refused_semaphore_slots_held_by_the_outer_run(sh: Shell) -> None:
     nested = "lockd run gpu --slots 2 --at-least 1 --ttl 2 --wait forever"  # With --at-least, it is its own agent.
     jobs = f"{nested} --take 2 -- echo both; {nested} -- printenv LOCKD_SLOTS"

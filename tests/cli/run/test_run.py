@@ -12,9 +12,10 @@ import pytest
 from lockd_client import LockdClient
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import NOWHERE, Process, Started, run
-from tests.cli.running import ENDLESS, ended_by, is_alive, on_a_terminal, quoted, renewing_run, shell
+from tests.cli.running import ENDLESS, RENEWS_OFTEN, ended_by, is_alive, on_a_terminal, quoted, run_of, shell
 from tests.cli.stacks import MAIN
 from tests.client.fake_node import FakeNode
+from tests.support.client_time import LONG_TTL_S
 from tests.support.eventually import TIMEOUT_S, eventually
 
 STAMP = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"
@@ -239,7 +240,8 @@ def test_exit_code_is_passed_on_when_sigchld_is_ignored(node: FakeNode) -> None:
 
 @pytest.mark.slow
 def test_broken_lock_kills_the_command_at_once(node: FakeNode) -> None:
-    with Started(node, *renewing_run(f"trap '' TERM; echo; {ENDLESS}")) as process:
+    command = ("sh", "-c", f"trap '' TERM; echo; {ENDLESS}")
+    with Started(node, *run_of(command, "--ttl", str(LONG_TTL_S), code=RENEWS_OFTEN)) as process:
         process.line()
         token = node.holds["a"].token
         node.state.events.append(

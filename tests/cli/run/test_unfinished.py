@@ -2,6 +2,7 @@
 
 import os
 import signal
+from itertools import product
 
 import psutil
 import pytest
@@ -11,6 +12,7 @@ from tests.cli.command import FOLDERS
 from tests.cli.running import ENDLESS, on_a_terminal
 from tests.cli.shell import finish
 from tests.support.eventually import eventually
+from tests.support.tiers import mostly_long
 
 pytestmark = pytest.mark.slow
 
@@ -19,10 +21,10 @@ TIDY = f"ulimit -c 0; trap 'exit 0' TERM INT HUP QUIT XCPU USR1; echo $$; {ENDLE
 ONCE = "lockd run index --once v1"
 
 
-def start(sh, script, line=f"exec {ONCE}"):
+def start(sh, script, line=f"exec {ONCE}", setup=""):
     """Runs a script under `lockd run`, and returns that process and the first line of its output."""
     (sh.folder / "job").write_text(script)
-    process = sh.start(f"{line} -- sh job")
+    process = sh.start(f"{line} -- sh job", setup)
     return process, process.stdout.readline()
 
 
@@ -162,15 +164,15 @@ def test_work_with_a_trusted_exit_code_outlives_its_witness(sh, lockd_client):
 
 
 SIGNALS_NEW_PROCESSES = """
-import os, signal
+import os, resource, signal
 
+resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
 os.register_at_fork(after_in_child=lambda: os.kill(os.getpid(), signal.SIGXCPU))
 """
 
 
 def test_signal_that_reaches_the_helpers_as_they_start_does_not_count_against_the_run(sh, lockd_client):
-    (sh.folder / "sitecustomize.py").write_text(SIGNALS_NEW_PROCESSES)
-    assert sh.run(f"ulimit -c 0; exec env PYTHONPATH=.:{FOLDERS} {ONCE} -- echo ran") == (0, "ran\n", "")
+    assert finish(sh.start(f"exec {ONCE} -- echo ran", SIGNALS_NEW_PROCESSES)) == (0, "ran\n", "")
     assert is_done(lockd_client)
 
 
@@ -234,14 +236,13 @@ def test_stopped_work_is_repeated_only_if_the_signal_reached_lockd_run(sh, lockd
     assert lockd_client.run_record("index", "v1").is_final == is_final
 
 
-def customized(sh, code, option="--no-retry"):
-    """Returns a command line whose `lockd run` first executes some Python code."""
-    (sh.folder / "sitecustomize.py").write_text(code)
-    return f"exec env PYTHONPATH=.:{FOLDERS} {ONCE} {option} --ttl 1h"
+def customized(code, option="--no-retry"):
+    """Returns the arguments of `start()` for a `lockd run` that first executes some Python code."""
+    return f"exec {ONCE} {option} --ttl 1h", code
 
 
 def test_work_is_repeated_if_a_shutdown_reaches_it_before_lockd_run(sh, lockd_client):
-    process, pid = start(sh, TIDY, customized(sh, "from lockd.run import signals; signals.SPREAD_S = 600"))
+    process, pid = start(sh, TIDY, *customized("from lockd.run import signals; signals.SPREAD_S = 600"))
     os.killpg(int(pid), signal.SIGTERM)
     next(line for line in process.stderr if "not recorded as done" in line)
     process.terminate()
@@ -271,13 +272,13 @@ LockdClient.record_failure = record_after_outage
 
 
 def test_final_failure_is_recorded_after_an_outage_of_several_minutes(sh, lockd_client):
-    process, _ = start(sh, "exit 3", customized(sh, LONG_OUTAGE.format(minutes=3)))
+    process, _ = start(sh, "exit 3", *customized(LONG_OUTAGE.format(minutes=3)))
     assert finish(process)[0] == 3
     assert lockd_client.run_record("index", "v1").is_final
 
 
 def test_signal_ends_a_long_wait_to_record_a_failure(sh):
-    process, _ = start(sh, "exit 3", customized(sh, LONG_OUTAGE.format(minutes=None)))
+    process, _ = start(sh, "exit 3", *customized(LONG_OUTAGE.format(minutes=None)))
     process.terminate()
     code, _, stderr = finish(process)
     assert code == 3
@@ -301,7 +302,7 @@ LockdClient.record_failure = fail
 
 @pytest.mark.parametrize("option", ["", "--no-retry"])
 def test_exit_code_is_kept_if_the_lease_ends_while_the_failure_is_being_recorded(sh, option):
-    process, _ = start(sh, "exit 3", customized(sh, ENDLESS_OUTAGE.format(ends_lease=True), option))
+    process, _ = start(sh, "exit 3", *customized(ENDLESS_OUTAGE.format(ends_lease=True), option))
     code, _, stderr = finish(process)
     assert code == 3
     assert "was not released, and will expire" in stderr
@@ -309,7 +310,7 @@ def test_exit_code_is_kept_if_the_lease_ends_while_the_failure_is_being_recorded
 
 
 def test_first_signal_ends_the_wait_to_record_a_failure_that_is_not_final(sh):
-    process, _ = start(sh, "exit 3", customized(sh, ENDLESS_OUTAGE.format(ends_lease=False), option=""))
+    process, _ = start(sh, "exit 3", *customized(ENDLESS_OUTAGE.format(ends_lease=False), option=""))
     process.terminate()
     assert finish(process)[0] == 3
 
@@ -338,7 +339,7 @@ signals.RECORDING_PROTECTED_S = 1
     ],
 )
 def test_early_signal_ends_the_wait_to_record_an_outcome_after_a_delay(sh, script, option, method, expected):
-    process, _ = start(sh, script, customized(sh, HANGING_CALLS.format(method=method), option))
+    process, _ = start(sh, script, *customized(HANGING_CALLS.format(method=method), option))
     process.terminate()
     code, _, stderr = finish(process)
     assert code == expected
@@ -389,20 +390,19 @@ def test_run_imports_nothing_after_its_wait_has_begun(sh, lockd_server, lockd_cl
 # ---- Ctrl-C
 
 
-@pytest.mark.parametrize(
-    "step",
-    [
-        f"lockd run a -- sh -c 'echo ready; {ENDLESS}'",
-        pytest.param(f"lockd run a -- sh -c 'trap \"exit 1\" INT; echo ready; {ENDLESS}'", marks=pytest.mark.slow),
-        pytest.param(f"lockd run a -- lockd run b -- sh -c 'echo ready; {ENDLESS}'", marks=pytest.mark.slow),
-        pytest.param(f"echo | lockd run a -- sh -c 'echo ready; {ENDLESS}'", marks=pytest.mark.slow),
-        pytest.param("lockd lock a --reason ready >/dev/null 2>&1; lockd run a -- true", marks=pytest.mark.slow),
-    ],
-    ids=["running", "handles it", "nested", "pipeline", "waiting"],
-)
-@pytest.mark.parametrize("shell", ["bash", pytest.param("sh", marks=pytest.mark.slow)])
+STEPS = {
+    "running": f"lockd run a -- sh -c 'echo ready; {ENDLESS}'",
+    "handles it": f"lockd run a -- sh -c 'trap \"exit 1\" INT; echo ready; {ENDLESS}'",
+    "nested": f"lockd run a -- lockd run b -- sh -c 'echo ready; {ENDLESS}'",
+    "pipeline": f"echo | lockd run a -- sh -c 'echo ready; {ENDLESS}'",
+    "waiting": "lockd lock a --reason ready >/dev/null 2>&1; lockd run a -- true",
+}
+
+
+# bash is the stricter caller: it stops only if it gets the signal and its command also dies of it.
+@pytest.mark.parametrize(("shell", "step"), mostly_long(product(["bash", "sh"], STEPS), in_gate=len(STEPS) + 1))
 def test_ctrl_c_stops_the_script_that_called_lockd_run(sh, lockd_server, shell, step):
-    script = f"PATH={sh.folder}/bin:$PATH; {step}; touch {sh.folder}/next"
+    script = f"PATH={sh.folder}/bin:$PATH; {STEPS[step]}; touch {sh.folder}/next"
     with on_a_terminal(lockd_server, shell, "-c", script) as terminal:
         terminal.sees("ready")
         terminal.type("\x03")

@@ -1,23 +1,19 @@
 """Tests that `lockd run` answers a mistaken command line with the complete, corrected command."""
 
-import os
 import shlex
-import subprocess
-import sys
 
 import pytest
-from click.testing import Result
 
-from lockd.testing import InProcessLockd
 from tests.cli.command import run
+from tests.cli.shell import Shell
 
 pytestmark = pytest.mark.usefixtures("stderr_is_a_terminal")
 
 
-def typed(result: Result | subprocess.CompletedProcess[str]) -> str:
+def typed(stderr: str) -> str:
     """Returns the command that the error message suggests."""
-    said, _, command = result.stderr.rpartition("Try:\n  ")
-    assert said, result.stderr
+    said, _, command = stderr.rpartition("Try:\n  ")
+    assert said, stderr
     return command.splitlines()[0]
 
 
@@ -40,18 +36,18 @@ def typed(result: Result | subprocess.CompletedProcess[str]) -> str:
 def test_lockd_run_without_a_double_dash_suggests_the_corrected_command_line(arguments: str, meant: str) -> None:
     result = run(None, "run", *arguments.split())
     assert (result.exit_code, result.stdout) == (64, "")
-    assert typed(result) == meant
+    assert typed(result.stderr) == meant
 
 
 def test_suggested_command_is_shell_quoted() -> None:
-    assert typed(run(None, "run", "a b", "sh", "-c", "echo $HOME")) == "lockd run 'a b' -- sh -c 'echo $HOME'"
+    assert typed(run(None, "run", "a b", "sh", "-c", "echo $HOME").stderr) == "lockd run 'a b' -- sh -c 'echo $HOME'"
 
 
 def test_run_suggests_a_corrected_command_line_if_the_double_dash_comes_after_the_program_name() -> None:
     result = run(None, "run", "x", "ls", "-n", "--", "no-such-file")
     assert result.exit_code == 127
     assert "no-such-file: not found" in result.stderr
-    assert typed(result) == "lockd run x -- ls -n -- no-such-file"
+    assert typed(result.stderr) == "lockd run x -- ls -n -- no-such-file"
 
 
 @pytest.mark.parametrize(
@@ -70,15 +66,13 @@ def test_run_suggests_a_corrected_command_line_if_the_double_dash_comes_after_th
 )
 @pytest.mark.slow
 def test_lockd_run_suggests_a_corrected_command_line_for_an_out_of_range_duration(
-    lockd_server: InProcessLockd, given: str, text: str, meant: str
+    sh: Shell, given: str, text: str, meant: str
 ) -> None:
     # The command forks before it connects, which is only safe in a process without the node's threads.
-    command = [sys.executable, "-m", "lockd", "run", *given.split(), "x", "--", "echo", "a b"]
-    environment = os.environ | {"LOCKD_ENDPOINTS": lockd_server.endpoint}
-    result = subprocess.run(command, env=environment, capture_output=True, text=True)
-    assert (result.returncode, result.stdout) == (65, "")
-    assert text in result.stderr
-    assert typed(result) == f"lockd run {meant} x -- echo ARGUMENTS"
+    code, stdout, stderr = sh.run(f"lockd run {given} x -- echo 'a b'")
+    assert (code, stdout) == (65, "")
+    assert text in stderr
+    assert typed(stderr) == f"lockd run {meant} x -- echo ARGUMENTS"
 
 
 @pytest.mark.parametrize(
