@@ -123,6 +123,7 @@ import hashlib
 from tests.suites.simulation.run import Simulation, silence
 silence()
 simulation = Simulation(7)
+simulation.faults_s, simulation.settle_s = 8.0, 8.0
 print(sorted(simulation.run().items()))
 print(hashlib.sha256(repr(sorted(simulation.referee._entries.items())).encode()).hexdigest())
 """

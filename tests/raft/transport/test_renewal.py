@@ -31,6 +31,7 @@ from tests.raft.transport.wire import (
 )
 from tests.support.certificates import CertificateAuthority
 from tests.support.eventually import TIMEOUT_S, async_eventually
+from tests.support.tiers import mostly_long
 
 
 @pytest.fixture(scope="module")
@@ -55,6 +56,7 @@ class Traffic:
     def __init__(self, nodes):
         self.nodes = nodes
         self.sent = 0
+        self._pause_s = 0.0
 
     async def flow(self):
         while True:
@@ -62,13 +64,20 @@ class Traffic:
                 for peer in self.nodes.keys() - {me}:
                     link.send(peer, str(self.sent).encode() + bytes(100))
             self.sent += 1
-            await asyncio.sleep(0)
+            await asyncio.sleep(self._pause_s)
             while any(self.sent - self.last(me, peer) > IN_FLIGHT for me, peer in self.pairs()):
                 await asyncio.sleep(0)
 
     async def progress(self):
         sent = self.sent
         await async_eventually(lambda: self.sent > sent + 10)
+
+    async def outlast_grace(self, link):
+        """Sends only a few frames until the link's grace period is over."""
+        self._pause_s = 0.02
+        await async_eventually(partial(grace_is_over, link))
+        self._pause_s = 0.0
+        await self.progress()
 
     def pairs(self):
         return [(me, peer) for me in self.nodes for peer in self.nodes if peer != me]
@@ -80,8 +89,7 @@ class Traffic:
         return [number for sender, number, _ in self.nodes[me][1].frames if sender == peer]
 
     def last(self, me, peer):
-        data = self.nodes[me][1].data(peer)
-        return int(data[-1][:-100]) if data else -1
+        return next((int(data[:-100]) for sender, _, data in reversed(self.nodes[me][1].frames) if sender == peer), -1)
 
     def arrives(self):
         return all(self.last(me, peer) >= self.sent - 1 for me, peer in self.pairs())
@@ -171,7 +179,7 @@ def test_renewing_one_nodes_certificate_replaces_its_peer_connections_without_lo
                 nodes[1][0].renew(security_of(authority.ca, pair=authority.node(1)))
                 await gone_over(nodes, before)
                 await async_eventually(lambda: all(connection.ended for connection in accepted))
-                await async_eventually(partial(grace_is_over, nodes[1][0]))
+                await flow.outlast_grace(nodes[1][0])
             assert lines == []
         for me, peer in flow.pairs():
             assert flow.seen(me, peer) == list(range(flow.sent))
@@ -181,7 +189,7 @@ def test_renewing_one_nodes_certificate_replaces_its_peer_connections_without_lo
 
 
 @pytest.mark.slow
-@on_each_loop
+@pytest.mark.parametrize("loop", mostly_long(["uvloop", "asyncio"]))
 def test_ca_is_rotated_through_a_bundle_without_losing_frames(loop, authority, successor):
     async def scenario():
         def security(node, *ca, by):
@@ -199,12 +207,12 @@ def test_ca_is_rotated_through_a_bundle_without_losing_frames(loop, authority, s
                     before = dialled(nodes)
                     link.renew(step(node, authority, successor))
                     await gone_over(nodes, before)
-                    await async_eventually(partial(grace_is_over, link))
+                    await flow.outlast_grace(link)
             for node, (link, _) in nodes.items():
                 before = dialled(nodes)
                 link.renew(security(node, successor, by=successor))
                 await gone_over(nodes, before)
-                await async_eventually(partial(grace_is_over, link))
+                await flow.outlast_grace(link)
             with pytest.raises((OSError, asyncio.IncompleteReadError)):
                 await Raw.authenticated(nodes[1][0], 2, tls=security(2, authority, successor, by=authority).client)
         for me, peer in flow.pairs():
