@@ -84,7 +84,9 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(tmp_path: 
                 fleet.state = everything(wire, ())
             fleet.change(1, to_released=False)
             for leader in (1, 2):
-                cluster.make_leader(leader)
+                moved = run(None, "transfer", "--to", str(leader), "--cluster", str(cluster.file))
+                assert moved.exit_code == 0, moved.output
+                cluster.wait_until_healthy()
                 fleet.work()
             fleet.change(2, to_released=False, loses_disk=True)
             for id in (2, 1):
