@@ -19,7 +19,7 @@ from tests.support.load import Load
 from tests.support.workloads import mixed
 
 HELD = 300
-BACKUPS = 5
+BACKUPS = 3  # one from each node
 ENDS = (EventKind.RELEASED, EventKind.EXPIRED, EventKind.BROKEN)
 
 

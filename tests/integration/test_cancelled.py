@@ -13,6 +13,7 @@ import pytest
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.support.cluster import ROOT, Cluster, running
 from tests.support.eventually import eventually
+from tests.support.tiers import mostly_long
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +45,7 @@ async def cancelled(client: AsyncLockdClient, number: int, rng: random.Random) -
     return False
 
 
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("seed", mostly_long([1, 2]))
 @pytest.mark.parametrize("which", ["leader", "followers"])
 def test_cancelled_acquisitions_leak_no_locks_or_waiters(cluster: Cluster, which: str, seed: int) -> None:
     leader = cluster.wait_until_healthy()

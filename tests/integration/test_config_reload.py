@@ -13,6 +13,7 @@ import pytest
 from lockd.pki.x509 import make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import LockdClient, Unauthenticated
+from tests.integration.short_waits import polling_often
 from tests.support.certificates import CertificateAuthority
 from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import TIMEOUT_S, eventually
@@ -23,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with running(tmp_path_factory.mktemp("read again"), 1, tls="none") as cluster:
+    with running(tmp_path_factory.mktemp("read again"), 1, tls="none", under=polling_often) as cluster:
         yield cluster
 
 

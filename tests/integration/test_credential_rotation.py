@@ -18,6 +18,7 @@ from lockd.private_files import NewFile, replace
 from lockd_client import AsyncLockdClient, LockdClient
 from lockd_client.proto import lockd_pb2, lockd_pb2_grpc
 from tests.cli.command import run
+from tests.integration.short_waits import LIGHT_S, UNDER_FULL_LOAD, PacedLoad
 from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import eventually
 from tests.support.load import Load
@@ -94,7 +95,7 @@ def done(*arguments: str) -> None:
 
 
 @contextmanager
-def rotation(folder: Path, client_certificates: str) -> Iterator[Rotation]:
+def rotation(folder: Path, client_certificates: str, interval_s: float) -> Iterator[Rotation]:
     with running(folder, tls=client_certificates, auth=GRANTS, settings=TIMING) as cluster:
         secured, clients = cluster.secured, list[Any]()
         secured.write("caller.token", secured.secret("ci"))
@@ -109,7 +110,7 @@ def rotation(folder: Path, client_certificates: str) -> Iterator[Rotation]:
 
         leader = cluster.wait_until_healthy()
         before, started = cluster.statuses(), log_of(cluster)
-        with Load(mixed(made(LockdClient), made(AsyncLockdClient))) as load:
+        with PacedLoad(mixed(made(LockdClient), made(AsyncLockdClient)), interval_s=interval_s) as load:
             load.wait_for_progress()
             yield Rotation(cluster, load, clients)
         log.info("%d calls by %d callers", load.tally.calls, len(load.rounds))
@@ -150,10 +151,16 @@ class LeftBehind:
         self._channel.close()
 
 
+under_each_load = pytest.mark.parametrize("interval_s", [LIGHT_S, pytest.param(0.0, marks=UNDER_FULL_LOAD)])
+
+
+@under_each_load
 @pytest.mark.parametrize("client_certificates", ["none", "required"])
-def test_no_call_fails_while_certificates_and_cas_are_rotated(tmp_path: Path, client_certificates: str) -> None:
+def test_no_call_fails_while_certificates_and_cas_are_rotated(
+    tmp_path: Path, client_certificates: str, interval_s: float
+) -> None:
     asks = client_certificates == "required"
-    with rotation(tmp_path, client_certificates) as rotating:
+    with rotation(tmp_path, client_certificates, interval_s) as rotating:
         with rotating.step("every node's certificate renewed"), rotating.nodes_log("certificates renewed"):
             rotating.renew_nodes()
         if asks:
@@ -185,8 +192,9 @@ def test_no_call_fails_while_certificates_and_cas_are_rotated(tmp_path: Path, cl
             left_behind.close()
 
 
-def test_no_call_fails_while_access_tokens_are_rotated(tmp_path: Path) -> None:
-    with rotation(tmp_path, "none") as rotating, rotating.cluster.client() as admin:
+@under_each_load
+def test_no_call_fails_while_access_tokens_are_rotated(tmp_path: Path, interval_s: float) -> None:
+    with rotation(tmp_path, "none", interval_s) as rotating, rotating.cluster.client() as admin:
         secured, cluster = rotating.secured, rotating.cluster
         first = admin.create_token("ci", "lock", ["ci/"])
         with rotating.step("the token of a file replaced by a created one"), rotating.clients_take_it():

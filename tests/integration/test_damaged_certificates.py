@@ -12,8 +12,8 @@ import pytest
 from lockd.pki.x509 import Pair, make_ca, make_node
 from lockd.private_files import NewFile, replace
 from lockd_client import AsyncLockdClient, LockdClient
+from tests.integration.short_waits import LIGHT_S, PacedLoad, polling_often
 from tests.support.cluster import running
-from tests.support.load import Load
 from tests.support.workloads import mixed
 
 HALF = b"-----BEGIN CERTIFICATE-----\nMIIB"
@@ -37,10 +37,10 @@ def by_windows(pem: bytes) -> bytes:
 
 
 @pytest.mark.slow
-def test_nodes_keep_serving_when_renewed_certificate_files_are_damaged(tmp_path: Path) -> None:
-    """Each node tries a different damage at the same time, because a node checks its files only once a second."""
-    without_temporary_files = ["env", f"TMPDIR={tmp_path / 'gone'}"]
-    with running(tmp_path, 3, tls="none", under=lambda _: without_temporary_files) as cluster:
+def test_nodes_keep_serving_when_renewed_certificate_files_are_damaged(tmp_path: Path, monkeypatch) -> None:
+    """Each node tries a different damage at the same time."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "gone"))
+    with running(tmp_path, 3, tls="none", under=polling_often) as cluster:
         secured = cluster.secured
         credentials = {"endpoints": cluster.endpoints(), **secured.credentials("ci")}
 
@@ -52,15 +52,17 @@ def test_nodes_keep_serving_when_renewed_certificate_files_are_damaged(tmp_path:
             for id in pairs:
                 cluster.wait_for_log(id, expected_event, after=before[id])
 
-        with Load(mixed(lambda: LockdClient(**credentials), lambda: AsyncLockdClient(**credentials))) as load:
+        workload = mixed(lambda: LockdClient(**credentials), lambda: AsyncLockdClient(**credentials))
+        with PacedLoad(workload, interval_s=LIGHT_S) as load:
             load.wait_for_progress()
             remaining = iter(DAMAGES.values())
             while damages := dict(zip(cluster.nodes, remaining, strict=False)):
                 valid = {id: make_node(secured.authority.pair, id, ["127.0.0.1"], days=90) for id in damages}
                 install({id: damage(valid[id], id) for id, damage in damages.items()}, "certificates were not reloaded")
+                load.wait_for_progress()
                 saved = {id: Pair(by_windows(pair.cert), by_windows(pair.key)) for id, pair in valid.items()}
                 install(saved, "certificates renewed")
-            load.wait_for_progress()
+                load.wait_for_progress()
         assert load.failures == []
         assert all(node.is_running for node in cluster.nodes.values())
         assert cluster.stop(1) == [0]

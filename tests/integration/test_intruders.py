@@ -7,6 +7,7 @@ import pickle
 import socket
 import ssl
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -265,15 +266,17 @@ def test_client_port_rejects_invalid_credentials(
     expired = write(tmp_path, "expired", make_client(authority.pair, "backup", days=-1))
     node = authority.folder / "node-3.crt", authority.folder / "node-3.key"
     token = {"token": cluster.secured.secret("admin")}
-    for kept_out in (
+    kept_out = (
         {"cacert": authority.ca, **token},
         {"cacert": authority.ca, **token, **pair(expired)},
         {"cacert": authority.ca, **token, **pair(foreign.client("backup"))},
         {"insecure": True, **token},
         {**good, "cacert": foreign.ca},
-    ):
-        with pytest.raises(Unavailable):
-            asked(cluster, kept_out)
+    )
+    with ThreadPoolExecutor(len(kept_out)) as pool:  # Each call waits for its whole timeout.
+        for call in [pool.submit(asked, cluster, credentials) for credentials in kept_out]:
+            with pytest.raises(Unavailable):
+                call.result()
     for unknown in (
         {"cacert": authority.ca, **pair(node)},
         {"cacert": authority.ca, **pair(node), **token},

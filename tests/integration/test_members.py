@@ -6,6 +6,7 @@ Run it with --log-cli-level=INFO to see the measurements.
 import logging
 import signal
 import time
+from itertools import batched
 from pathlib import Path
 
 import pytest
@@ -13,9 +14,9 @@ import pytest
 from lockd_client import AsyncLockdClient, LockdClient
 from tests.cli.command import run
 from tests.integration.checks import held_through
+from tests.integration.short_waits import LIGHT_S, PacedLoad
 from tests.support.cluster import Cluster, Node, running
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.load import Load
 from tests.support.workloads import mixed
 
 pytestmark = pytest.mark.slow
@@ -69,18 +70,25 @@ def await_waiting(cluster: Cluster, *nodes: int) -> None:
     eventually(all_wait)
 
 
-def test_cluster_grows_replaces_a_node_and_shrinks_without_losing_locks(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 5) as cluster:
+FIVE_NODES = pytest.param(5, 0.0, marks=pytest.mark.long("repeats a scenario with more nodes and under full load"))
+
+
+@pytest.mark.parametrize(("size", "interval_s"), [(3, LIGHT_S), FIVE_NODES])
+def test_cluster_grows_replaces_a_node_and_shrinks_without_losing_locks(
+    tmp_path: Path, size: int, interval_s: float
+) -> None:
+    with Cluster(tmp_path, size) as cluster:
         nodes, endpoints = cluster.nodes, cluster.endpoints()
         begin_alone(cluster, nodes)
-        with Load(
+        with PacedLoad(
             mixed(
                 lambda: LockdClient(endpoints=endpoints, timeout=TIMEOUT_S),
                 lambda: AsyncLockdClient(endpoints=endpoints, timeout=TIMEOUT_S),
-            )
+            ),
+            interval_s=interval_s,
         ) as load:
             load.wait_for_progress()
-            for new in ((2, 3), (4, 5)):
+            for new in batched(range(2, size + 1), 2, strict=True):
                 name(cluster, nodes, new[-1])
                 for id in range(1, new[0]):
                     cluster.nodes[id].send(signal.SIGHUP)
@@ -88,7 +96,7 @@ def test_cluster_grows_replaces_a_node_and_shrinks_without_losing_locks(tmp_path
                 await_waiting(cluster, *new)
                 member(cluster, "add", *map(str, new))
                 load.wait_for_progress()
-            assert votes(cluster) == [1, 2, 3, 4, 5]
+            assert votes(cluster) == list(nodes)
 
             lost = cluster.others(cluster.wait_for_leader())[0]
             cluster.kill(lost)
@@ -97,12 +105,12 @@ def test_cluster_grows_replaces_a_node_and_shrinks_without_losing_locks(tmp_path
             await_replaced(cluster, lost)
             load.wait_for_progress()
 
-            for node in (1, 2, 3, 4):
+            for node in range(1, size):
                 member(cluster, "remove", str(node))
                 assert cluster.wait_for_exit(node) == 78
                 load.wait_for_progress()
-        assert votes(cluster) == [5]
-        assert held_through(cluster, 5) == KEPT
+        assert votes(cluster) == [size]
+        assert held_through(cluster, size) == KEPT
         log.info("%d calls by %d callers", load.tally.calls, len(load.rounds))
 
 
@@ -114,7 +122,7 @@ def await_replaced(cluster: Cluster, node: int) -> None:
         return status is not None and status.role == "follower"
 
     eventually(has_joined)
-    eventually(lambda: len(votes(cluster)) == 5)
+    eventually(lambda: len(votes(cluster)) == len(cluster.nodes))
 
 
 @pytest.mark.linux

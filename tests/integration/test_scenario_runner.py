@@ -3,7 +3,6 @@ script.
 """
 
 import signal
-import subprocess
 import sys
 from collections.abc import Iterator
 from importlib.machinery import SourceFileLoader
@@ -105,19 +104,17 @@ def test_integration_script_reports_what_the_kernel_refuses(program, programs, c
     assert note.endswith("(refused).")
 
 
-def run(*arguments: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([sys.executable, str(PROGRAM), *arguments], capture_output=True, text=True)
-
-
-@pytest.mark.slow
-def test_integration_script_lists_every_scenario_with_a_description():
-    listed = run("--list").stdout.splitlines()
+def test_integration_script_lists_every_scenario_with_a_description(program, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["integration", "--list"])
+    assert program.main() == 0
+    listed = capsys.readouterr().out.splitlines()
     assert [line.partition(": ")[0] for line in listed] == list(SCENARIOS)
     assert all(line.endswith(".") for line in listed), "each has a docstring whose first line is a sentence"
 
 
-@pytest.mark.slow
-def test_integration_script_exits_with_a_usage_error_for_an_unknown_scenario():
-    wrong = run("no-such-thing")
-    assert (wrong.returncode, wrong.stdout) == (2, "")
-    assert "no such scenario: no-such-thing" in wrong.stderr
+def test_integration_script_exits_with_a_usage_error_for_an_unknown_scenario(program, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", ["integration", "no-such-thing"])
+    assert program.main() == 2
+    printed = capsys.readouterr()
+    assert printed.out == ""
+    assert "no such scenario: no-such-thing" in printed.err
