@@ -8,14 +8,15 @@ test that depends on those, or on the imports themselves, starts it with `subpro
 pytest on Linux, so `make integration`, the long suites and the benchmarks always use real starts.
 """
 
+import fcntl
 import os
 import socket
 import subprocess
 import sys
 import tempfile
-import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from hashlib import sha256
 from pathlib import Path
 from signal import SIGKILL, SIGTERM
 from typing import Any, cast
@@ -27,36 +28,55 @@ READ_AT_START = ("PYTHON", "LANG", "LC_", "LD_", "GRPC_", "COVERAGE_")
 
 SUPPORTED_OPTIONS = {"cwd", "env", "process_group", "start_new_session", "stderr", "stdin", "stdout", "text"}
 
+FOLDER_VARIABLE = "TEST_FORK_SERVERS_OF_{pid}"
+"""Tells the workers of pytest-xdist where the servers of their main process listen."""
+
 
 class Servers(ExitStack):
-    """Starts each fork server when it is first needed, and stops them all on exit."""
+    """Starts each fork server when it is first needed. The workers of pytest-xdist share those of their main process.
+
+    A server reads a named pipe that these processes keep open, and so it exits after the last of them.
+    """
 
     def __init__(self) -> None:
         super().__init__()
-        self._folder = self.enter_context(tempfile.TemporaryDirectory(prefix="lockd-forks-"))
-        self._addresses: dict[object, str] = {}
-        self._lock = threading.Lock()
+        is_worker = "PYTEST_XDIST_WORKER" in os.environ
+        shared = os.environ.get(FOLDER_VARIABLE.format(pid=os.getppid())) if is_worker else None
+        self._is_owner = shared is None
+        self._folder = Path(shared or self.enter_context(tempfile.TemporaryDirectory(prefix="lockd-forks-")))
+        self._lifeline = self._folder / "lifeline"
+        if self._is_owner:
+            os.mkfifo(self._lifeline)
+            variable = FOLDER_VARIABLE.format(pid=os.getpid())
+            os.environ[variable] = str(self._folder)
+            self.callback(os.environ.pop, variable, None)
+        self.callback(os.close, os.open(self._lifeline, os.O_RDWR))
 
     def address(self, modules: Sequence[str], environment: Mapping[str, str], family: int) -> str:
-        settings = {name: value for name, value in environment.items() if name.startswith(READ_AT_START)}
-        key = (tuple(modules), frozenset(settings.items()), family)
-        with self._lock:
-            if key not in self._addresses:
-                self._addresses[key] = self._start(modules, settings)
-            return self._addresses[key]
+        settings = {name: value for name, value in sorted(environment.items()) if name.startswith(READ_AT_START)}
+        address = self._folder / sha256(repr((tuple(modules), settings, family)).encode()).hexdigest()[:16]
+        with (self._folder / "lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            try:
+                if not address.exists():
+                    self._start(str(address), modules, settings)
+            finally:
+                fcntl.flock(lock, fcntl.LOCK_UN)  # A child that another thread has forked would keep the file open.
+        return str(address)
 
-    def _start(self, modules: Sequence[str], environment: Mapping[str, str]) -> str:
-        address = f"{self._folder}/{len(self._addresses)}"
-        with socket.socket(socket.AF_UNIX) as listener:
+    def _start(self, address: str, modules: Sequence[str], environment: Mapping[str, str]) -> None:
+        with socket.socket(socket.AF_UNIX) as listener, self._lifeline.open("rb") as lifeline:
             listener.bind(address)
             listener.listen()
             command = [sys.executable, "-m", f"{__name__}.server", str(listener.fileno()), *modules]
             server = subprocess.Popen(
-                command, env=environment, cwd=HERE.parents[2], stdin=subprocess.PIPE, pass_fds=[listener.fileno()]
+                command, env=environment, cwd=HERE.parents[2], stdin=lifeline, pass_fds=[listener.fileno()]
             )
-        self.enter_context(server)
-        self.callback(server.kill)
-        return address
+        if self._is_owner:
+            self.enter_context(server)
+            self.callback(server.kill)
+        else:
+            server.returncode = 0  # It outlives this worker, which must not warn of that.
 
 
 _servers: Servers | None = None

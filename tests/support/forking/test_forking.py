@@ -1,5 +1,6 @@
 """Tests that a forked program behaves like one that was started afresh."""
 
+import os
 import signal
 import subprocess
 import sys
@@ -88,3 +89,29 @@ def test_program_dies_with_its_launcher():
         program = psutil.Process(int(launcher.stdout.readline()))
         launcher.kill()
     assert eventually(lambda: has_ended(program))
+
+
+WORKER = """
+import os, subprocess
+from tests.support import forking
+with forking.enabled():
+    subprocess.run([*forking.python(["colorsys"], {}), "-c", "import os; print(os.getppid())"], check=True)
+"""
+
+
+@pytest.mark.slow
+def test_workers_share_a_server_that_ends_with_their_main_process():
+    program = f"""
+import subprocess, sys
+from tests.support import forking
+with forking.enabled():
+    for _ in range(2):
+        subprocess.run([sys.executable, "-W", "error", "-c", {WORKER!r}], check=True)
+"""
+    environment = os.environ | {"PYTEST_XDIST_WORKER": "gw0", "PYTHONPATH": str(forking.HERE.parents[2])}
+    # The shell keeps the program from being a worker of this process. The server has stdout open until it ends.
+    command = ["sh", "-c", '"$@"; exit', "sh", sys.executable, "-c", program]
+    code, stdout, errors = result(subprocess.Popen(command, env=environment, **PIPES))  # type: ignore[call-overload]  # mixed
+    assert (code, errors) == (0, [])
+    first, second = stdout.split()
+    assert first == second
