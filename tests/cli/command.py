@@ -86,7 +86,7 @@ class Started:
         self._stacks = Stacks()
         to_node = {"PYTHONPATH": FOLDERS, "LOCKD_ENDPOINTS": node.endpoint, "LOCKD_CONFIG": os.devnull}
         to_node |= self._stacks.environment
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | files
+        pipes: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | files
         all_of_it = {**os.environ, **to_node} if env is None else {**to_node, **env}
         self.popen: subprocess.Popen[str] = forking.start(command, CLI_MODULES, env=all_of_it, text=True, **pipes)
 

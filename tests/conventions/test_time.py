@@ -56,7 +56,7 @@ def is_elapsed_time(node: ast.expr) -> bool:
     return False
 
 
-CANDIDATES = {
+CANDIDATES: dict[Callable[[ast.AST], Iterator[int]], re.Pattern[str]] = {
     short_waits: re.compile(
         r"(wait|result|exception|timeout)\(\s*\d|timeout(_s)?=\d|(wait_for|eventually)\((\n|.*, \d)"
     ),

@@ -13,7 +13,7 @@ for name in ("cli.commands.cron", "cli.commands.run", "cron.init", "logs.streams
     import_module(f"lockd.{name}")
 import_module("lockd.cron.spawning")._import_everything()
 vars(import_module("lockd.cron.scheduler"))["TICK_S"] = 0.05
-vars(import_module("lockd.run.supervisor"))["CRASH_WAIT_S"] = 1.0
+vars(import_module("lockd.run.supervisor"))["CRASH_WAIT_S"] /= 10
 
 
 def main(folder: str) -> None:

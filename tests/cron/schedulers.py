@@ -82,7 +82,7 @@ class Scheduler:
         """
         path = os.pathsep.join([str(clock.folder), code]) if clock else code
         command = [*under, sys.executable, *(("-c", _FAST) if clock else ("-m", "lockd"))]
-        preload = []
+        preload: list[str] = []
         if forks and clock and clock.is_plain and code == FOLDERS and forking.can_fork(command):
             path, preload = code, [_PRELOADED]
             command[-1] = f"from {_PRELOADED} import main; main({str(clock.folder)!r})"

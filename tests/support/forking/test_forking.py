@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+from typing import Any
 
 import psutil
 import pytest
@@ -14,7 +15,7 @@ from tests.support.processes import has_ended
 
 pytestmark = pytest.mark.linux
 
-PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+PIPES: dict[str, Any] = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
 MODULES = ["colorsys"]
 PAUSES = "import os, signal; print(os.getpid(), flush=True); signal.pause()"
 
@@ -48,7 +49,7 @@ def result(process):
 )
 def test_forked_program_has_the_output_and_exit_code_of_a_real_start(code, tmp_path):
     options = {"cwd": tmp_path, "env": {"TZ": "JST-9"}}
-    real = subprocess.Popen([sys.executable, "-c", code], **PIPES, **options)  # type: ignore[call-overload]  # mixed
+    real = subprocess.Popen([sys.executable, "-c", code], **PIPES, **options)
     assert result(fork(code, **options)) == result(real)
 
 
@@ -111,7 +112,7 @@ with forking.enabled():
     environment = os.environ | {"PYTEST_XDIST_WORKER": "gw0", "PYTHONPATH": str(forking.HERE.parents[2])}
     # The shell keeps the program from being a worker of this process. The server has stdout open until it ends.
     command = ["sh", "-c", '"$@"; exit', "sh", sys.executable, "-c", program]
-    code, stdout, errors = result(subprocess.Popen(command, env=environment, **PIPES))  # type: ignore[call-overload]  # mixed
+    code, stdout, errors = result(subprocess.Popen(command, env=environment, **PIPES))
     assert (code, errors) == (0, [])
     first, second = stdout.split()
     assert first == second
