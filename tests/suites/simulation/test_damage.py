@@ -1,12 +1,9 @@
 """Runs a few of the seeds of `make suite NAME=simulated-damage`, and checks that such seeds detect the mutants."""
 
-from collections import Counter
-
 import pytest
 
 from tests.suites.simulation import damage
 from tests.suites.simulation.mutants_of_damage import MUTANTS
-from tests.suites.simulation.run import many
 
 pytestmark = pytest.mark.slow
 
@@ -20,10 +17,6 @@ def test_simulator_detects_a_bug_that_lets_a_damaged_state_spread(is_detected, m
     assert is_detected(damage.simulate, MUTANTS, mutant, first)
 
 
-def test_no_sound_node_is_outvoted_when_one_state_is_damaged() -> None:
-    totals: Counter[str] = Counter()
-    for nodes, seeds in (3, range(1, 9)), (5, range(1, 4)):
-        for result in many(seeds, nodes, jobs=2, simulate=damage.simulate):
-            assert not result.failure
-            totals += result.counts
+def test_no_sound_node_is_outvoted_when_one_state_is_damaged(run_seeds) -> None:
+    totals = run_seeds(damage.simulate, range(1, 9), 3) + run_seeds(damage.simulate, range(1, 4), 5)
     assert min(totals[what] for what in ("damaged copies", "outvoted", "disputes decided", "let in")) > 0

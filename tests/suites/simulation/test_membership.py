@@ -25,10 +25,13 @@ def test_simulator_detects_a_bug_injected_into_membership_changes(is_detected, m
     assert is_detected(members.simulate, MUTANTS, mutant, first)
 
 
-OTHER_SIZES = [pytest.param(nodes, marks=pytest.mark.long("simulates more clusters")) for nodes in (1, 5)]
+def test_invariants_hold_for_the_first_seeds_of_membership_changes(run_seeds) -> None:
+    totals = run_seeds(members.simulate, range(1, 6), 3)
+    assert min(totals[what] for what in ("let in", "removal", "removed", "granted", "entries with 2+ in flight")) > 0
 
 
-@pytest.mark.parametrize("nodes", [3, *OTHER_SIZES])
+@pytest.mark.long("simulates more clusters")
+@pytest.mark.parametrize("nodes", [1, 3, 5])
 def test_invariants_hold_during_membership_changes_with_faults(nodes: int) -> None:
     totals: Counter[str] = Counter()
     for result in many(range(1, 13), nodes, jobs=2, simulate=members.simulate):

@@ -25,11 +25,8 @@ def test_simulator_detects_a_fault_that_needs_a_sequence_of_tasks(is_detected, m
     assert is_detected(sequences.simulate, MUTANTS, mutant, first)
 
 
-def test_cluster_stays_healthy_through_the_first_sequences_of_tasks() -> None:
-    failures = [
-        result.failure for result in many(range(1, 3), 3, jobs=2, simulate=sequences.simulate) if result.failure
-    ]
-    assert not failures
+def test_cluster_stays_healthy_through_the_first_sequences_of_tasks(run_seeds) -> None:
+    assert run_seeds(sequences.simulate, range(1, 3), 3)["granted"] > 0
 
 
 @pytest.mark.long("simulates more clusters")

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from tests.suites.simulation import clients
-from tests.suites.simulation.run import Simulation, many, mutated, run_simulation
+from tests.suites.simulation.run import Simulation, many, mutated, run_simulation, simulate
 
 SEEDS = range(1, 21)
 FEW_SEEDS = range(1, 3)
@@ -63,11 +63,10 @@ def test_killed_python_clients_start_no_threads_after_their_simulation() -> None
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("nodes", [3, 5])
-def test_invariants_hold_for_the_first_seeds(nodes: int) -> None:
+@pytest.mark.parametrize("nodes", [3, pytest.param(5, marks=pytest.mark.long("simulates more clusters"))])
+def test_invariants_hold_for_the_first_seeds(run_seeds, nodes: int) -> None:
     """`.ci/run` has time only for these seeds."""
-    failures = [result.failure for result in many(FEW_SEEDS, nodes=nodes, jobs=2) if result.failure]
-    assert not failures
+    assert run_seeds(simulate, FEW_SEEDS, nodes)["granted"] > 0
 
 
 @pytest.mark.slow
