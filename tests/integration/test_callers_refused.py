@@ -18,6 +18,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.integration.raw import CALL_S, OPTIONS, reason_of
 from tests.support.cluster import Cluster, new_secret, running
 from tests.support.eventually import eventually
+from tests.support.tiers import mostly_long
 
 pytestmark = pytest.mark.slow
 
@@ -201,22 +202,26 @@ def test_admin_token_is_allowed_every_call(cluster: Cluster, id: int, admin: Loc
         admin.revoke_token(each.id)
 
 
-@pytest.mark.parametrize(
-    "headers",
-    [
-        (),
-        ("",),
-        ("Bearer",),
-        ("Bearer ",),
-        ("Bearer " + "x" * 43,),
-        ("Bearer {another}",),
-        ("Basic YWRtaW46YWRtaW4=",),
-        ("Bearer {admin}", "Bearer {admin}"),
-        ("Bearer {admin}x",),
-        ("Bearer {hash}",),
-        ("{admin}",),
-    ],
-)
+INVALID_HEADERS = [
+    (),
+    ("Bearer {another}",),
+    ("",),
+    ("Bearer",),
+    ("Bearer ",),
+    ("Bearer " + "x" * 43,),
+    ("Basic YWRtaW46YWRtaW4=",),
+    ("Bearer {admin}", "Bearer {admin}"),
+    ("Bearer {admin}x",),
+    ("Bearer {hash}",),
+    ("{admin}",),
+]
+CASES = [
+    *(("the leader", headers) for headers in INVALID_HEADERS),
+    *mostly_long([("a follower", headers) for headers in INVALID_HEADERS], in_gate=2),
+]
+
+
+@pytest.mark.parametrize(("id", "headers"), CASES, indirect=["id"])
 def test_calls_without_a_valid_token_are_unauthenticated(
     cluster: Cluster, id: int, held: int, headers: tuple[str, ...]
 ) -> None:

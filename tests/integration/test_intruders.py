@@ -32,6 +32,8 @@ pytestmark = pytest.mark.slow
 CONFIG = 78
 SOCKET_S = 10.0
 
+AS_IN_THE_TRANSPORT = pytest.mark.long("repeats a test of the peers' transport on real nodes")
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
@@ -141,6 +143,7 @@ def test_node_without_tls_cannot_join(cluster: Cluster) -> None:
         eventually(knows)
 
 
+@AS_IN_THE_TRANSPORT
 def test_node_with_certificate_from_unknown_ca_cannot_join(
     cluster: Cluster, foreign: CertificateAuthority, tmp_path: Path
 ) -> None:
@@ -150,6 +153,7 @@ def test_node_with_certificate_from_unknown_ca_cannot_join(
         check_that_it_is_kept_out(cluster, "its CA is unknown here")
 
 
+@AS_IN_THE_TRANSPORT
 def test_node_with_wrong_peer_secret_cannot_join(cluster: Cluster) -> None:
     other = cluster.secured.write("other.secret", "another secret than the others have")
     with intruder(cluster, peer_secret_file=str(other)):
@@ -325,6 +329,7 @@ def test_malicious_pickle_used_by_the_security_tests_really_runs_when_unpickled(
         assert (tmp_path / "unpickled").exists()
 
 
+@pytest.mark.long("tests that grpcio rejects what is not HTTP/2")
 def test_pickles_sent_to_the_client_port_are_not_loaded(cluster: Cluster, loaded: list[bytes]) -> None:
     certificate = cluster.secured.credentials()["cert"], cluster.secured.credentials()["key"]
     context = with_certificate(cluster, certificate)
@@ -338,6 +343,7 @@ def test_pickles_sent_to_the_client_port_are_not_loaded(cluster: Cluster, loaded
                     connection.sendall(message)
 
 
+@AS_IN_THE_TRANSPORT
 def test_pickles_sent_to_the_peer_port_are_not_loaded(cluster: Cluster, loaded: list[bytes], tmp_path: Path) -> None:
     """Pickles are not loaded even if the sender has a node's certificate and the peer secret."""
     authority, node = cluster.secured.authority, cluster.nodes[1]
