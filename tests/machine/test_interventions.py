@@ -243,6 +243,12 @@ def test_period_that_a_pause_has_skipped_runs_as_its_first_attempt_once_the_paus
     assert (m.state.runs["a", "mon"].attempts, m.state.runs["a", "mon"].paused) == (1, None)
 
 
+def test_skipped_period_stays_final_during_the_pause_even_for_a_request_that_ignores_it():
+    m = with_success()
+    m.run(pause(HOUR_MS), lock("a", **every_day()))
+    assert refusal(m.run(lock("a", ignores_pause=True, **every_day()))).paused
+
+
 def test_skipped_period_stays_final_under_the_older_rules_and_runs_after_the_upgrade():
     m = Machine(version=PAUSE_EXCEPTIONS - 1)
     m.run(unlock(m.hold("a", **daily("sun"))))

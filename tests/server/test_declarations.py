@@ -66,6 +66,15 @@ async def test_declared_jobs_are_limited_by_runs_max_but_take_no_room_from_a_run
         assert "runs_max: 1 of 1" in (await refused(node, "Lock", name="db/team/a", **DAILY)).message
 
 
+async def test_new_jobs_cannot_take_the_memory_that_is_kept_for_runs():
+    async with running(state_bytes_max=2**20) as node:
+        await node.call("DeclareJobs", jobs=[job()])
+        node.replica.state.run_bytes = 2**19 - 2**12
+        assert "of state_bytes_max" in (await refused(node, "DeclareJobs", jobs=[job("b")])).message
+        await node.call("DeclareJobs", jobs=[job(schedule="@weekly")])
+        assert (await node.call("Lock", name="b", **DAILY)).outcome == pb.GRANTED
+
+
 async def test_declaration_is_refused_while_the_version_is_held_back():
     async with running(max_machine_version=DECLARATIONS - 1) as node:
         assert (await refused(node, "DeclareJobs", jobs=[job()])).reason == "OLDER_NODES"

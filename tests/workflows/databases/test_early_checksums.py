@@ -100,7 +100,8 @@ def test_damage_to_an_early_table_is_found_if_it_happens_while_the_rest_is_read(
         copy_slowly(lambda _execute: eventually(lambda: reads["quick"]))
 
 
-def test_table_without_a_write_time_is_not_read_early(copy_slowly, reads, monkeypatch):
+@pytest.mark.parametrize("engine", ["MEMORY", "InnoDB"])
+def test_table_without_a_write_time_is_not_read_early(copy_slowly, reads, monkeypatch, engine):
     next_in, is_idle = checksums._next_in, threading.Event()
 
     def noting_idleness(ready, execute):
@@ -110,11 +111,14 @@ def test_table_without_a_write_time_is_not_read_early(copy_slowly, reads, monkey
 
     def plant(execute):
         eventually(is_idle.is_set)
+        assert not reads["quick"]
         execute("UPDATE quick SET n = 2")
 
     monkeypatch.setattr(checksums, "_next_in", noting_idleness)
+    if engine == "InnoDB":  # It forgets the time when the table leaves its cache.
+        monkeypatch.setattr(checksums, "_write_time", lambda _execute, _table: "")
     with pytest.raises(CopyDiffers, match="table quick has different values"):
-        copy_slowly(plant, "MEMORY")
+        copy_slowly(plant, engine)
 
 
 def test_waiting_connection_stays_alive_and_ends_if_the_other_work_fails(copy_slowly, monkeypatch):

@@ -396,6 +396,30 @@ def test_command_waits_for_a_blocked_swap_only_while_a_worker_runs_the_handover(
     assert site.runs == [3]
 
 
+def test_command_waits_for_a_drop_that_is_blocked(site, monkeypatch):
+    def stay_blocked(*_arguments: object, **_options: object) -> None:
+        site.work(job)
+        raise InUse
+
+    job = site.submit()
+    monkeypatch.setattr(live, "delete", stay_blocked)
+    site.hand_over(4, samples.CORE[:-1] + "9")
+    assert messages(site.events.jobs, job)[-1] == f"Waiting for handover:h2 to finish changing {site.target}"
+    assert site.work(job).state is State.COMPLETE
+    assert site.runs == [3]
+
+
+def test_job_succeeds_if_a_whole_handover_passes_while_it_looks_for_final_content(site, monkeypatch):
+    def hand_over_first(*arguments, unsettled_by=changes.unsettled_by):
+        monkeypatch.setattr(changes, "unsettled_by", unsettled_by)
+        site.hand_over(4)
+        return unsettled_by(*arguments)
+
+    monkeypatch.setattr(changes, "unsettled_by", hand_over_first)
+    assert site.dump().state is State.COMPLETE
+    assert site.runs == [4]
+
+
 def test_job_fails_without_a_run_if_nobody_goes_on_with_such_a_handover(site, lockd_client, monkeypatch):
     interrupt_after_swap(site)
     monkeypatch.setattr(reading, "ABANDONED_AFTER_S", 0)

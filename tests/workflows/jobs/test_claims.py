@@ -141,6 +141,15 @@ def test_update_that_follows_a_cancellation_is_not_mistaken_for_a_repetition(job
     assert jobs.get("handover", "a").memory == {"undone": True}
 
 
+def test_update_that_a_cancellation_has_refused_is_applied_when_the_rollback_repeats_it(jobs, ref):
+    claim = taken(jobs, ref, 1)
+    jobs.cancel("handover", "a")
+    with pytest.raises(Cancelled):
+        claim.write({"memory": {"undone": True}})
+    claim.write({"memory": {"undone": True}}, also_cancelled=True)
+    assert jobs.get("handover", "a").memory == {"undone": True}
+
+
 def test_worker_cannot_update_a_job_that_a_retry_has_taken_from_it(jobs, ref):
     claim = taken(jobs, ref, 5)
     jobs.retry("handover", "a", has_failed=lambda _job: True)
