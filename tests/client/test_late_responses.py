@@ -15,6 +15,11 @@ from tests.support.eventually import TIMEOUT_S, eventually
 pytestmark = pytest.mark.slow
 
 
+@pytest.fixture(autouse=True)
+def shorter_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("lockd_client._engine.operation.SLACK_MAX_S", 1)
+
+
 @pytest.fixture
 def nodes() -> Iterator[list[FakeNode]]:
     state = State()

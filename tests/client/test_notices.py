@@ -11,7 +11,7 @@ from lockd_client import InvalidArgument, LockdClient, LockLost
 from lockd_client._engine.renewals import LeaseRenewer
 from tests.support.eventually import TIMEOUT_S, eventually
 
-TTL_S = 600
+TTL_S = 150
 
 
 @pytest.fixture

@@ -24,6 +24,7 @@ from tests.client.frameworks.guides import DJANGO_MODULES
 from tests.support import forking
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.examples import blocks, section
+from tests.support.tiers import mostly_long
 
 SECTION = ("locks/fencing.md", "In a database")
 STANDARD, MYSQL = (re.findall(r"\w[^;]*;", block) for block in blocks(*SECTION, "sql"))
@@ -305,7 +306,7 @@ def assert_only_the_latest_holder_ships(engine: Engine, command: list[str], erro
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("database", ["sqlite", "postgresql", "mariadb", "mysql8"], indirect=True)
+@pytest.mark.parametrize("database", mostly_long(["postgresql", "sqlite", "mariadb", "mysql8"]), indirect=True)
 def test_django_example_writes_only_with_the_latest_token(engine, lockd_server):
     command = django_example(engine)
     assert_only_the_latest_holder_ships(engine, command, "django.db.utils.IntegrityError")
