@@ -26,7 +26,7 @@ def test_simulator_detects_a_bug_injected_into_membership_changes(is_detected, m
 
 
 def test_invariants_hold_for_the_first_seeds_of_membership_changes(run_seeds) -> None:
-    totals = run_seeds(members.simulate, range(1, 6), 3)
+    totals = run_seeds(members.simulate, range(1, 6), 3) + run_seeds(members.simulate, range(1, 3), 5)
     assert min(totals[what] for what in ("let in", "removal", "removed", "granted", "entries with 2+ in flight")) > 0
 
 
