@@ -56,15 +56,18 @@ class Traffic:
     def __init__(self, nodes):
         self.nodes = nodes
         self.sent = 0
-        self._pause_s = 0.0
+        self._is_flowing = asyncio.Event()
+        self._is_flowing.set()
+
+    def send_one(self):
+        for me, peer in self.pairs():
+            self.nodes[me][0].send(peer, str(self.sent).encode() + bytes(100))
+        self.sent += 1
 
     async def flow(self):
-        while True:
-            for me, (link, _) in self.nodes.items():
-                for peer in self.nodes.keys() - {me}:
-                    link.send(peer, str(self.sent).encode() + bytes(100))
-            self.sent += 1
-            await asyncio.sleep(self._pause_s)
+        while await self._is_flowing.wait():
+            self.send_one()
+            await asyncio.sleep(0)
             while any(self.sent - self.last(me, peer) > IN_FLIGHT for me, peer in self.pairs()):
                 await asyncio.sleep(0)
 
@@ -74,9 +77,14 @@ class Traffic:
 
     async def outlast_grace(self, link):
         """Sends only a few frames until the link's grace period is over."""
-        self._pause_s = 0.02
-        await async_eventually(partial(grace_is_over, link))
-        self._pause_s = 0.0
+
+        def is_over():
+            self.send_one()
+            return grace_is_over(link)
+
+        self._is_flowing.clear()
+        await async_eventually(is_over)
+        self._is_flowing.set()
         await self.progress()
 
     def pairs(self):
