@@ -160,7 +160,8 @@ async def test_lock_that_is_being_broken_lasts_for_its_ttl_after_a_refused_exten
     async with serving() as (node, redis):
         await redis("SET", "k", "v", "NX", "EX", 600)
         await start_break(node, "k")
-        for _ in range(2):  # Programs ignore the result of a plain extension, so only an error can tell them.
+        assert await redis("GET", "k") == b"v"
+        for _ in range(2):  # After that read, programs ignore the result of a plain extension.
             reply = await redis(*extension)
             assert reply == 0 if extension[0].startswith("EVAL") else reply.startswith("-REFUSED the lock is being")
         assert await redis("GET", "k") not in (b"v", None)
@@ -169,11 +170,19 @@ async def test_lock_that_is_being_broken_lasts_for_its_ttl_after_a_refused_exten
         assert not (await node.lock("k")).acquired
 
 
+async def test_plain_extension_without_a_read_reports_a_lock_that_is_being_broken_as_gone():
+    async with serving() as (node, redis):
+        await redis("SET", "k", "v", "NX", "EX", 600)
+        await start_break(node, "k")
+        assert [await redis("EXPIRE", "k", 600), await redis("SET", "k", "v", "XX", "EX", 600)] == [0, None]
+        assert await redis("DEL", "k") == 0
+
+
 async def test_lock_without_a_timeout_is_released_even_after_a_break_has_refused_its_extension():
     async with serving() as (node, redis):
         await redis("SETNX", "k", "v")
         await start_break(node, "k")
-        assert "is being broken" in await redis("EXPIRE", "k", 600)
+        assert await redis("EXPIRE", "k", 600) == 0
         assert await redis("GET", "k") == b"v"
         assert await redis(*script("release", "k", "v")) == 1
 
