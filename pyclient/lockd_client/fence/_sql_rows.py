@@ -9,7 +9,7 @@ import hashlib
 from collections.abc import Iterable
 from typing import Any
 
-from sqlalchemy import BigInteger, String, Table, case, cast, func, literal_column, select
+from sqlalchemy import BigInteger, Boolean, Table, case, cast, func, literal_column, select
 from sqlalchemy.dialects import mysql, postgresql, sqlite
 from sqlalchemy.engine import Connection
 
@@ -18,12 +18,10 @@ from lockd_client.fence.values import NAME_BYTES_MAX, SLOT_MAX, mark_key
 PROBED_SLOTS = 64
 """The number of slots for which an exclusive check in PostgreSQL looks for rows that its snapshot hides."""
 
-_NOTICE_DISCONNECT = literal_column(
-    "CASE WHEN current_setting('client_connection_check_interval', true) = '0' AND strpos(version(), 'linux') > 0 "
-    "THEN set_config('client_connection_check_interval', '1s', true) END",
-    String,
+_MISSES_DISCONNECT = literal_column(
+    "current_setting('client_connection_check_interval', true) = '0' AND strpos(version(), 'linux') > 0", Boolean
 )
-"""Makes PostgreSQL end this transaction if its client disconnects during a query, which would keep the rows locked.
+"""Whether PostgreSQL must be told to notice a client that disconnects during a query, and so keeps the rows locked.
 
 The setting exists from version 14, and some systems other than Linux reject it. A value that the user has set stays.
 """
@@ -141,8 +139,11 @@ class PostgresqlRows(Rows):
         """Takes the advisory lock until the transaction ends. Returns whether the transaction keeps one snapshot."""
         digest = hashlib.sha256(f"{self._table.name}\t{self._name}".encode()).digest()
         number = cast(int.from_bytes(digest[:8], "big", signed=True), BigInteger)
-        query = select(func.current_setting("transaction_isolation"), _NOTICE_DISCONNECT, function(number))
-        return self._connection.scalar(query) in ("repeatable read", "serializable")
+        query = select(func.current_setting("transaction_isolation"), _MISSES_DISCONNECT, function(number))
+        isolation, misses_disconnect, _ = self._connection.execute(query).one()
+        if misses_disconnect:  # Unlike set_config(), this needs no privilege.
+            self._connection.exec_driver_sql("SET LOCAL client_connection_check_interval = '1s'")
+        return isolation in ("repeatable read", "serializable")
 
     def _fail_if_hidden(self, keys: Iterable[str]) -> None:
         """Raises a serialization failure if any of these rows was written after the transaction's snapshot."""

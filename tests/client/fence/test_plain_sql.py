@@ -264,6 +264,16 @@ def test_sql_fence_keeps_the_users_connection_check_and_leaves_none_behind(engin
         assert connection.exec_driver_sql(show).scalar() == "7s"
 
 
+@pytest.mark.parametrize("database", ["postgresql"], indirect=True)
+def test_sql_fence_sets_the_connection_check_for_a_role_that_may_not_call_set_config(engine):
+    with engine.connect() as connection:  # Its transaction is rolled back, and the role with it.
+        connection.exec_driver_sql("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC")
+        connection.exec_driver_sql("CREATE ROLE restricted IN ROLE pg_read_all_data, pg_write_all_data")
+        connection.exec_driver_sql("SET LOCAL ROLE restricted")
+        FENCE.check(connection, "orders", 7)
+        assert connection.exec_driver_sql("SHOW client_connection_check_interval").scalar() == "1s"
+
+
 @both_directions
 @pytest.mark.parametrize("database", ["postgresql", "mariadb"], indirect=True)
 def test_concurrent_transaction_waits_for_the_commit_and_then_sees_its_token(engine, first, second):
