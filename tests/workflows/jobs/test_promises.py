@@ -172,6 +172,13 @@ def test_queued_job_shows_why_it_cannot_start_but_not_a_warning_of_its_interrupt
     assert backlog.explain(jobs.get("handover", "a")).message == "Waiting to start: an outage"
 
 
+def test_claim_of_a_cancelled_job_does_not_report_that_its_worker_has_died(local_jobs):
+    first = running_job(local_jobs, "a")
+    local_jobs.cancel("handover", "a")
+    claims.Claim(local_jobs.database, first.number, first.token + 1).take(first.token)
+    assert [each.message for each in local_jobs.reports("handover", "a")] == ["Cancellation requested"]
+
+
 def test_final_write_whose_reply_was_lost_can_be_repeated_but_nothing_can_follow_it(local_jobs, monkeypatch):
     claim = running_job(local_jobs, "a")
     writing = local_jobs.database.writing
