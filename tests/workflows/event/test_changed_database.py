@@ -8,7 +8,7 @@ import shlex
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -112,6 +112,16 @@ def raising(error: BaseException) -> Callable[..., None]:
 
 def kind_of(job: EventJob) -> str | None:
     return job.correction and job.correction["kind"]
+
+
+def context_of_job(locks: JobLocks) -> Context:
+    """Returns a context in which changes to databases are recorded as those of the job with these locks."""
+    run: Any = SimpleNamespace(
+        spec={}, lockd=None, recording=locks.recording, lease_remaining=lambda: 600, is_halted=bool
+    )
+    context = copy_context()
+    context.run(current_run.set, run)
+    return context
 
 
 # ---- commands
@@ -308,11 +318,7 @@ def test_statement_that_gives_up_waiting_for_a_reader_leaves_no_record(
     monkeypatch.setattr(exclusive, "TABLE_WAIT_S", 1)
     monkeypatch.setattr(exclusive, "IN_USE_S", 1)
     with closing(JobLocks(lockd_client, "handover:h1", lambda: None)) as locks:
-        run: Any = SimpleNamespace(
-            spec={}, lockd=None, recording=locks.recording, lease_remaining=lambda: 600, is_halted=bool
-        )
-        context = copy_context()
-        context.run(current_run.set, run)
+        context = context_of_job(locks)
         with databases.connected(target) as reader:
             reader.exec_driver_sql("SELECT * FROM gene")
             with pytest.raises(TryAgain, match="others are using it"):
@@ -320,6 +326,17 @@ def test_statement_that_gives_up_waiting_for_a_reader_leaves_no_record(
         eventually(lambda: not changes.changes_of(lockd_client, target))
         context.run(change, target)
     assert changes.content_after(changes.changes_of(lockd_client, target)) == content
+
+
+def test_swap_and_its_rollback_on_a_server_are_recorded(mariadb, new_name, lockd_client):
+    source, target = (samples.make(mariadb.with_name(new_name()), genes) for genes in (4, 3))
+    databases.copy(source, target, "h1")
+    with closing(JobLocks(lockd_client, "handover:h1", lambda: None)) as locks:
+        context = context_of_job(locks)
+        context.run(databases.replace, target, token="h1", content="new")
+        context.run(databases.restore, target, "h1")
+    found = [(each.content, each.is_certain) for each in changes.changes_of(lockd_client, target)]
+    assert found == [("new", True), (changes.RESTORED, True)]
 
 
 def test_change_that_outlasts_its_jobs_locks_is_not_recorded_as_a_success(lockd_client):

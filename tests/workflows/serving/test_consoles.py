@@ -62,8 +62,12 @@ class Example(NamedTuple):
         return {"Source database": database.uri, "Target": f"sqlite:///{self.folder}/staging/"}
 
     def stage(self, name: str, genes: int) -> Any:
-        """Hands a new database over, and returns the handover once it has succeeded."""
-        source = samples.sqlite(self.folder / f"{name}.db", genes=genes, species__production_name=name.split("_")[0])
+        """Hands a new database over, and returns the handover once it has succeeded and its event's job has ended.
+
+        Otherwise the next handover could overlap that job too, or find the database in use.
+        """
+        genome = name.partition("_")[0]
+        source = samples.sqlite(self.folder / f"{name}.db", genes=genes, species__production_name=genome)
         body = {
             "srcUri": source.uri,
             "tgtUri": f"sqlite:///{self.folder}/staging/",
@@ -74,6 +78,8 @@ class Example(NamedTuple):
         eventually(
             lambda: self.handovers.get(f"/v1/handovers/{found['token']}").json()["handover"]["state"] == "SUCCEEDED"
         )
+        dumps = {"genome": genome, "process": "dump_genes"}
+        eventually(lambda: self.events.get("/v1/jobs", params=dumps).json()["jobs"][0]["completedMs"] != "0")
         return found
 
     def handovers_of(self, species: str) -> list[Any]:

@@ -15,6 +15,7 @@ from lockd.workflows.serving.event_jobs import EventJobs
 from lockd.workflows.serving.main import event_service, handover_service
 from lockd.workflows.settings import LockdSettings
 from tests.cli.handovers import run
+from tests.support.eventually import TIMEOUT_S
 from tests.support.node import running
 from tests.support.ports import free_port
 from tests.workflows.event.conftest import events, hive, jobs, settings  # noqa: F401  # fixtures
@@ -39,7 +40,7 @@ class Site:
     def add_job(self, genome, database, *, is_running=False):
         """Submits an event, and returns what a handover would remember of its job."""
         event = {"type": "broken", "genome": genome, "database_uri": database}
-        (job,) = httpx.post(f"{self.url}/jobs", json=event, trust_env=False).json()["processes"]
+        (job,) = httpx.post(f"{self.url}/jobs", json=event, timeout=TIMEOUT_S, trust_env=False).json()["processes"]
         if is_running:
             self.change("event", job["task"], state=State.RUNNING, memory={"state": "RUNNING"})
         return {"type": "broken", "genome": genome, "process": job["process"], "url": f"{self.url}/{job['page']}"}
@@ -51,6 +52,11 @@ class Site:
 
     def found(self, may_see=lambda _lock: True):
         return EventJobs(self.settings).of(self.jobs.get("handover", "h"), may_see)
+
+
+@pytest.fixture(autouse=True)
+def patient_requests(monkeypatch):
+    monkeypatch.setattr("lockd.workflows.serving.event_jobs.TIMEOUT_S", TIMEOUT_S)
 
 
 @pytest.fixture

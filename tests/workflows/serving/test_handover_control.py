@@ -173,7 +173,8 @@ def test_retrying_a_rolled_back_handover_copies_the_database_again(
 
 
 def test_old_handover_names_its_successor_and_claims_nothing_about_its_target(site: Site) -> None:
-    tokens = [site.client.submit_handover(site.spec(OLD)) for _ in range(2)]
+    spec = site.spec(OLD)  # Creating the source again would take it away from the first handover.
+    tokens = [site.client.submit_handover(spec) for _ in range(2)]
     site.reaches(tokens[1], State.SUCCEEDED)
     assert site.request("GET", f"/v1/handovers/{tokens[0]}").json()["successor"] == {"token": tokens[1], "database": ""}
     assert not site.request("GET", f"/v1/handovers/{tokens[1]}").json().get("successor")
