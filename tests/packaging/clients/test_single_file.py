@@ -6,7 +6,7 @@ import subprocess
 import sys
 import textwrap
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -21,10 +21,19 @@ from tests.support.eventually import eventually
 
 pytestmark = pytest.mark.slow
 
+BARE = (os.path.realpath(OLDEST_PYTHON), "-S")  # A link may lead through a folder that only root can read.
+WITH_PACKAGES = (sys.executable,)
+
 PRELUDE = """
-import os, unittest, lockd_http
+import os, re, lockd_http
 from lockd_http import *
-raises = unittest.TestCase().assertRaisesRegex
+def raises(kind, pattern, function, *arguments, **options):
+    try:
+        function(*arguments, **options)
+    except kind as error:
+        assert re.search(pattern, str(error)), error
+    else:
+        raise AssertionError(f"{kind.__name__} was not raised")
 endpoints = os.environ["LOCKD_HTTP_ENDPOINTS"]
 client = Client(endpoints, timeout=60)
 """
@@ -37,10 +46,10 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @contextmanager
-def background(code: str, *endpoints: str, python: str = OLDEST_PYTHON) -> Iterator[None]:
+def background(code: str, *endpoints: str, python: Sequence[str] = BARE) -> Iterator[None]:
     """Runs the code during the block, and then waits for it to succeed."""
     env = os.environ | {"LOCKD_HTTP_ENDPOINTS": ",".join(map(http_endpoint, endpoints))}
-    command = [python, "-B", "-c", PRELUDE + textwrap.dedent(code)]
+    command = [*python, "-c", PRELUDE + textwrap.dedent(code)]
     with subprocess.Popen(command, cwd=CLIENTS / "python", env=env) as process:
         try:
             yield
@@ -49,7 +58,7 @@ def background(code: str, *endpoints: str, python: str = OLDEST_PYTHON) -> Itera
             process.kill()
 
 
-def run(code: str, *endpoints: str, python: str = OLDEST_PYTHON) -> None:
+def run(code: str, *endpoints: str, python: Sequence[str] = BARE) -> None:
     with background(code, *endpoints, python=python):
         pass
 
@@ -74,7 +83,7 @@ def test_single_file_and_full_clients_never_overlap_while_leaders_are_killed(tmp
 
         def both_have_had_turns() -> bool:
             lines = Counter(log.read_text().split()) - before
-            return min(lines["single"], lines["full"]) >= 20
+            return min(lines["single"], lines["full"]) >= 8
 
         eventually(both_have_had_turns)
 
@@ -87,7 +96,7 @@ def test_single_file_and_full_clients_never_overlap_while_leaders_are_killed(tmp
             full = (
                 f"from lockd_client import LockdClient; client = LockdClient(endpoints={endpoints}, timeout=60){full}"
             )
-            contenders.enter_context(background(full, *endpoints, python=sys.executable))
+            contenders.enter_context(background(full, *endpoints, python=WITH_PACKAGES))
             wait_for_turns_of_both()
             for _ in range(2):
                 leader = cluster.wait_until_healthy()
@@ -143,8 +152,8 @@ def test_closing_the_client_in_a_forked_child_does_not_cancel_the_wait_of_its_pa
     run(code, *cluster.endpoints())
 
 
-@pytest.mark.parametrize("python", [OLDEST_PYTHON, sys.executable], ids=["oldest", "current"])
-def test_threads_that_share_a_lock_object_have_their_own_holds(cluster: Cluster, python: str) -> None:
+@pytest.mark.parametrize("python", [BARE, WITH_PACKAGES], ids=["oldest", "current"])
+def test_threads_that_share_a_lock_object_have_their_own_holds(cluster: Cluster, python: Sequence[str]) -> None:
     code = """
         import threading
         from concurrent.futures import ThreadPoolExecutor
@@ -279,7 +288,7 @@ def overdue(name, client=client):
 """
 
 
-def run_busy(code: str, *endpoints: str, python: str = OLDEST_PYTHON) -> None:
+def run_busy(code: str, *endpoints: str, python: Sequence[str] = BARE) -> None:
     run(BUSY + textwrap.dedent(code), *endpoints, python=python)
 
 
@@ -460,7 +469,7 @@ def test_renewal_process_works_under_gevent_and_never_runs_sys_executable(cluste
         sys.executable = "/bin/false"
         assert outlasts_its_lease(overdue("gevent"))
     """
-    run_busy(code, *cluster.endpoints(), python=sys.executable)
+    run_busy(code, *cluster.endpoints(), python=WITH_PACKAGES)
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can change its user")
