@@ -1,6 +1,7 @@
-"""Provides one browser and one node for all tests of the console, because both take long to start.
+"""Provides one browser and one node for all tests of a file, because both take long to start.
 
-The node has the history of a made-up night. Set NIGHT_HOLDS=100000 to test with a night of full size.
+If the file uses the fixture `night` as a whole, the node has the history of a made-up night.
+Set NIGHT_HOLDS=100000 to test with a night of full size.
 """
 
 import os
@@ -17,21 +18,23 @@ from tests.support.night import Night
 NIGHT_HOLDS = int(os.environ.get("NIGHT_HOLDS", "200"))
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def chromium() -> Iterator[Browser]:
     with browser() as found:
         yield found
 
 
-@pytest.fixture(scope="package")
+@pytest.fixture(scope="module")
 def night() -> Night:
     return Night(NIGHT_HOLDS, names=16 if NIGHT_HOLDS < 1000 else 100)
 
 
-@pytest.fixture(scope="package")
-def node(tmp_path_factory: pytest.TempPathFactory, night: Night) -> Iterator[Nodes]:
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory, request: pytest.FixtureRequest) -> Iterator[Nodes]:
     with Nodes(tmp_path_factory.mktemp("node"), 1) as cluster, ThreadPoolExecutor(1) as thread:
-        thread.submit(night.write, cluster.nodes[1].data).result()  # Playwright has the main thread's event loop.
+        if "night" in request.fixturenames:
+            night = request.getfixturevalue("night")
+            thread.submit(night.write, cluster.nodes[1].data).result()  # Playwright has the main thread's event loop.
         cluster.start()
         cluster.wait_until_healthy()
         yield cluster

@@ -360,3 +360,59 @@ def test_page_of_a_lock_shows_the_broken_tree_locks_that_covered_it(page: Page, 
     page.reload()
     expect(page.locator("#trees tr")).to_have_count(5)
     expect(page.locator("#trees tr").last).to_contain_text("broken by ann: bob is away")
+
+
+def test_console_does_not_offer_to_close_the_session_of_another_identity(page: Page) -> None:
+    session = {"sessionId": "1", "leaseRemainingMs": "9000", "holds": 0, "waiters": 0}
+    sessions = [session | {"owner": "mine", "identity": ""}, session | {"sessionId": "2", "identity": "ci"}]
+    page.route("**/v1/sessions?*", lambda route: route.fulfill(json={"sessions": sessions, "next": "", "clockMs": "1"}))
+    page.goto("/ui/sessions")
+    expect(page.locator("#rows td:last-child")).to_have_text(["Close…", ""])
+    page.unroute_all(behavior="ignoreErrors")
+
+
+def test_console_can_add_a_quota_show_its_usage_and_remove_it(page: Page, client: LockdClient) -> None:
+    page.goto("/ui/quotas")
+    page.get_by_role("button", name="Add a quota").click()
+    page.get_by_label("Prefix or identity").fill("limited/")
+    page.get_by_label("Held locks").fill("1")
+    page.get_by_role("button", name="Save").click()
+    expect(row(page, "limited/")).to_contain_text("0 of 1")
+    client.Lock("limited/a")
+    page.reload()
+    expect(row(page, "limited/")).to_contain_text("1 of 1 used up")
+    expect(page.get_by_role("link", name="Problem: Quotas 1 used up")).to_be_visible()
+    row(page, "limited/").get_by_role("button", name="Remove").click()
+    page.get_by_role("button", name="Remove", exact=True).click()
+    expect(row(page, "limited/")).to_have_count(0)
+    assert client.Lock("limited/b")
+
+
+def test_console_shows_the_slots_of_a_semaphore_and_can_resize_it(page: Page, node: Nodes) -> None:
+    node.post("lock", name="gpu", mode="SLOTS", slots=4, take=2, owner="train")
+    node.post("lock", name="gpu", mode="SLOTS", slots=4, owner="<b>render</b>")
+    page.goto("/ui/locks")
+    expect(row(page, "gpu")).to_contain_text("3 of 4 slots")
+    page.get_by_role("link", name="gpu", exact=True).click()
+    expect(page.get_by_text("3 of 4 slots are held")).to_be_visible()
+    slots = page.locator(".slots li")
+    expect(slots).to_have_text(["Slot 0 train", "Slot 1 train", "Slot 2 <b>render</b>", "Slot 3 free"])
+    page.get_by_role("button", name="Set the size…").click()
+    page.get_by_label("Slots", exact=True).fill("2")
+    page.get_by_role("button", name="Set the size", exact=True).click()
+    expect(slots).to_have_text(["Slot 0 train", "Slot 1 train", "Slot 2 (beyond the size) <b>render</b>"])
+    page.get_by_role("link", name="Quotas", exact=True).click()
+    expect(row(page, "gpu")).to_contain_text("3 of 2")
+
+
+def test_console_lock_page_shows_an_enclosing_tree_lock_and_can_release_it(page: Page, node: Nodes) -> None:
+    node.post("lock", name="cold/", mode="EXCLUSIVE_TREE", owner="ops", reason="disk swap")
+    page.goto("/ui/locks?prefix=cold/users")
+    expect(row(page, "cold/")).to_contain_text("frozen")
+    page.goto("/ui/lock?name=cold/users")
+    summary = page.get_by_role("region", name="Summary")
+    expect(summary).to_contain_text("ops has frozen every name that begins with cold/")
+    expect(summary).to_contain_text("disk swap")
+    page.get_by_role("button", name="Release cold/ as owner…").click()
+    page.get_by_role("button", name="Release", exact=True).click()
+    expect(page.get_by_text("This lock is free.")).to_be_visible()

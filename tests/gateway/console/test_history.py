@@ -12,7 +12,7 @@ from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, fits,
 from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED, HOUR_MS, Night
 from tests.support.recording import HUNG, write_troubled_night
 
-pytestmark = pytest.mark.long("browses many pages")
+pytestmark = [pytest.mark.long("browses many pages"), pytest.mark.usefixtures("night")]
 
 
 def details(page: Page) -> Locator:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, fill, lose_response, press, row
+from tests.gateway.console.browsing import ODD_NAMES, PHONE, PRESENTATION, Nodes, check, fill, lose_response, press, row
 from tests.support.eventually import TIMEOUT_S, eventually
 
 pytestmark = pytest.mark.usefixtures("client")
@@ -185,6 +185,7 @@ def wait_in_line(node: Nodes, client: Any, pool: ThreadPoolExecutor, key: str, *
     eventually(lambda: client.get(JOB).waiters_count)
 
 
+@PRESENTATION
 def test_dialog_that_cancels_a_run_warns_that_a_later_one_is_waiting(page: Page, node: Nodes, client: Any):
     start(node, "04:00", **DAILY)
     with ThreadPoolExecutor(1) as pool:
@@ -197,6 +198,7 @@ def test_dialog_that_cancels_a_run_warns_that_a_later_one_is_waiting(page: Page,
         client.pause_job(JOB, 3600, reason="it hangs")
 
 
+@PRESENTATION
 def test_pages_that_leave_out_a_standby_say_so_and_its_wait_can_be_opened(page: Page, node: Nodes, client: Any):
     token = start(node, "04:00", **DAILY)["token"]
     with ThreadPoolExecutor(1) as pool:
@@ -210,6 +212,7 @@ def test_pages_that_leave_out_a_standby_say_so_and_its_wait_can_be_opened(page: 
     expect(page.locator("#blockers")).to_contain_text("cron@web1")
 
 
+@PRESENTATION
 def test_card_keeps_the_overlapping_run_that_was_not_cancelled(page: Page, node: Nodes, client: Any):
     for key in "123":
         start(node, key, overlap=True, **DAILY)
@@ -223,6 +226,7 @@ def test_card_keeps_the_overlapping_run_that_was_not_cancelled(page: Page, node:
     expect(card.get_by_role("button", name="Remove the job…")).to_have_count(0)
 
 
+@PRESENTATION
 def test_failed_run_of_a_paused_job_stays_failed_and_is_not_promised_to_run(page: Page, node: Nodes, client: Any):
     node.post("unlock", token=start(node, "04:00", **DAILY)["token"])
     until = client.pause_job(JOB, 366 * DAY_MS / 1000, reason="disk swap").pause.until
@@ -243,6 +247,7 @@ def test_failed_run_of_a_paused_job_stays_failed_and_is_not_promised_to_run(page
     expect(page.locator("#failure")).to_contain_text(re.compile("may run again.*callers are still skipped"))
 
 
+@PRESENTATION
 def test_second_admin_to_cancel_a_run_learns_of_the_first(page: Page, node: Nodes, client: Any):
     start(node, "v1")
     page.goto(f"/ui/lock?name={JOB}")
@@ -268,6 +273,7 @@ def declare(node: Nodes, due_in_ms: int) -> None:
     node.post("periodic-jobs", jobs=[{"name": JOB, "schedule": "@daily", **times}])
 
 
+@PRESENTATION
 def test_job_that_has_not_run_is_found_paused_and_resumed(page: Page, node: Nodes):
     declare(node, DAY_MS)
     page.goto("/ui/jobs")
@@ -284,6 +290,7 @@ def test_job_that_has_not_run_is_found_paused_and_resumed(page: Page, node: Node
     expect(card).to_contain_text("This scheduled job has not run yet.")
 
 
+@PRESENTATION
 def test_overdue_job_that_has_not_run_is_not_said_to_have_failed(page: Page, node: Nodes):
     declare(node, 1)
     page.goto("/ui/")

@@ -1,15 +1,14 @@
-"""Tests searching, sorting and grouping in the console's lists, and the pages of sessions and quotas."""
+"""Tests searching, sorting and grouping in the console's lists."""
 
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from playwright.sync_api import Page, expect
 
-from lockd_client import LockdClient
 from tests.gateway.console.browsing import PRESENTATION, Nodes, row
 from tests.support.night import CULPRIT, CULPRIT_LOCK
 
-pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
+pytestmark = pytest.mark.usefixtures("client", "night")  # The client releases what a test leaves.
 
 
 @PRESENTATION
@@ -60,32 +59,6 @@ def test_console_links_a_client_session_to_its_locks(page: Page, node: Nodes) ->
     expect(page.get_by_role("rowheader")).to_have_text(["bob@two:2"])
     page.get_by_role("link", name="1 lock").click()
     expect(page.get_by_role("rowheader")).to_have_text([f"of/{sessions[1]}"])
-
-
-def test_console_does_not_offer_to_close_the_session_of_another_identity(page: Page) -> None:
-    session = {"sessionId": "1", "leaseRemainingMs": "9000", "holds": 0, "waiters": 0}
-    sessions = [session | {"owner": "mine", "identity": ""}, session | {"sessionId": "2", "identity": "ci"}]
-    page.route("**/v1/sessions?*", lambda route: route.fulfill(json={"sessions": sessions, "next": "", "clockMs": "1"}))
-    page.goto("/ui/sessions")
-    expect(page.locator("#rows td:last-child")).to_have_text(["Close…", ""])
-    page.unroute_all(behavior="ignoreErrors")
-
-
-def test_console_can_add_a_quota_show_its_usage_and_remove_it(page: Page, client: LockdClient) -> None:
-    page.goto("/ui/quotas")
-    page.get_by_role("button", name="Add a quota").click()
-    page.get_by_label("Prefix or identity").fill("limited/")
-    page.get_by_label("Held locks").fill("1")
-    page.get_by_role("button", name="Save").click()
-    expect(row(page, "limited/")).to_contain_text("0 of 1")
-    client.Lock("limited/a")
-    page.reload()
-    expect(row(page, "limited/")).to_contain_text("1 of 1 used up")
-    expect(page.get_by_role("link", name="Problem: Quotas 1 used up")).to_be_visible()
-    row(page, "limited/").get_by_role("button", name="Remove").click()
-    page.get_by_role("button", name="Remove", exact=True).click()
-    expect(row(page, "limited/")).to_have_count(0)
-    assert client.Lock("limited/b")
 
 
 @PRESENTATION

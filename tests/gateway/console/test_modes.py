@@ -1,43 +1,13 @@
-"""Tests how the console shows semaphores, tree locks, asks, conversions and hand-overs."""
+"""Tests how the console shows asks, conversions and hand-overs."""
 
 import httpx
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.gateway.console.browsing import PRESENTATION, Nodes, row
+from tests.gateway.console.browsing import PRESENTATION, Nodes
 from tests.support.eventually import TIMEOUT_S
 
 pytestmark = pytest.mark.usefixtures("client")  # It releases what a test leaves.
-
-
-def test_console_shows_the_slots_of_a_semaphore_and_can_resize_it(page: Page, node: Nodes) -> None:
-    node.post("lock", name="gpu", mode="SLOTS", slots=4, take=2, owner="train")
-    node.post("lock", name="gpu", mode="SLOTS", slots=4, owner="<b>render</b>")
-    page.goto("/ui/locks")
-    expect(row(page, "gpu")).to_contain_text("3 of 4 slots")
-    page.get_by_role("link", name="gpu", exact=True).click()
-    expect(page.get_by_text("3 of 4 slots are held")).to_be_visible()
-    slots = page.locator(".slots li")
-    expect(slots).to_have_text(["Slot 0 train", "Slot 1 train", "Slot 2 <b>render</b>", "Slot 3 free"])
-    page.get_by_role("button", name="Set the size…").click()
-    page.get_by_label("Slots", exact=True).fill("2")
-    page.get_by_role("button", name="Set the size", exact=True).click()
-    expect(slots).to_have_text(["Slot 0 train", "Slot 1 train", "Slot 2 (beyond the size) <b>render</b>"])
-    page.get_by_role("link", name="Quotas", exact=True).click()
-    expect(row(page, "gpu")).to_contain_text("3 of 2")
-
-
-def test_console_lock_page_shows_an_enclosing_tree_lock_and_can_release_it(page: Page, node: Nodes) -> None:
-    node.post("lock", name="cold/", mode="EXCLUSIVE_TREE", owner="ops", reason="disk swap")
-    page.goto("/ui/locks?prefix=cold/users")
-    expect(row(page, "cold/")).to_contain_text("frozen")
-    page.goto("/ui/lock?name=cold/users")
-    summary = page.get_by_role("region", name="Summary")
-    expect(summary).to_contain_text("ops has frozen every name that begins with cold/")
-    expect(summary).to_contain_text("disk swap")
-    page.get_by_role("button", name="Release cold/ as owner…").click()
-    page.get_by_role("button", name="Release", exact=True).click()
-    expect(page.get_by_text("This lock is free.")).to_be_visible()
 
 
 @PRESENTATION

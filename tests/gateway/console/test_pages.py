@@ -11,7 +11,7 @@ from tests.gateway.console.browsing import ODD_NAMES, PHONE, Nodes, check, enter
 from tests.support.eventually import eventually
 from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED
 
-pytestmark = pytest.mark.long("browses many pages")
+pytestmark = [pytest.mark.long("browses many pages"), pytest.mark.usefixtures("night")]
 
 FIRST_PAGE_BYTES_MAX = 200_000
 

@@ -10,6 +10,7 @@ from playwright.sync_api import Browser, Page, expect
 from lockd.cli.commands.history import table
 from lockd_client import LockdClient, LockLost
 from tests.gateway.console.browsing import Nodes, enter, fill, looking, lose_response, nodes, press
+from tests.support.tiers import mostly_long
 
 
 @pytest.fixture(scope="module")
@@ -73,42 +74,33 @@ def test_owner_without_the_admin_role_can_stop_its_working_holder(page: Page, cl
         expect(page.locator("#history")).to_contain_text("broken by ci: wrong branch")
 
 
-def test_only_an_admin_is_offered_to_cancel_a_run_or_pause_its_job(page: Page, cluster: Nodes) -> None:
+def test_only_an_admin_is_offered_to_cancel_pause_resume_or_allow_a_job(
+    page: Page, cluster: Nodes, client: LockdClient
+) -> None:
     with cluster.client(token="ci") as ci, ci.run_lock("ci/nightly", every=86_400):
-        for identity, buttons in (("ci", []), ("admin", ["Cancel the run…", "Pause…"])):
+        with ci.run_lock("ci/paused", every=86_400):
+            pass
+        client.pause_job("ci/paused", 3600, reason="disk swap")
+        failed = ci.run_lock("ci/index", "v1")
+        assert failed.acquire()
+        failed.release()
+        client.cancel_run("ci/index", reason="wrong input")
+        for identity in ("ci", "admin"):
+            is_admin = identity == "admin"
             visit(page, "/ui/lock?name=ci/nightly", cluster.secured.secret(identity))
             expect(page.locator("#job")).to_contain_text("has been running")
-            expect(page.locator("#job button")).to_have_text(buttons)
-            expect(page.locator("#runs button")).to_have_count(len(buttons) // 2)
+            expect(page.locator("#job button")).to_have_text(["Cancel the run…", "Pause…"] if is_admin else [])
+            expect(page.locator("#runs button")).to_have_count(int(is_admin))
+            for name, part, state, buttons in (
+                ("ci/paused", "#job", "This job is paused", ["Resume…", "Change the pause…"]),
+                ("ci/index", "#failure", "The last run was cancelled", ["Allow to run again…"]),
+            ):
+                page.goto(f"/ui/lock?name={name}")
+                expect(page.locator(part)).to_contain_text(state)
+                assert page.locator(f"{part} button").all_text_contents() == (buttons if is_admin else [])
             press(page, "Sign out")
             expect(page.get_by_role("dialog")).to_be_visible()
-
-
-def test_only_an_admin_is_offered_to_resume_a_job(page: Page, cluster: Nodes, client: LockdClient) -> None:
-    with cluster.client(token="ci") as ci, ci.run_lock("ci/paused", every=86_400):
-        pass
-    client.pause_job("ci/paused", 3600, reason="disk swap")
-    for identity, buttons in (("ci", []), ("admin", ["Resume…", "Change the pause…"])):
-        visit(page, "/ui/lock?name=ci/paused", cluster.secured.secret(identity))
-        expect(page.locator("#job")).to_contain_text("This job is paused")
-        assert page.locator("#job button").all_text_contents() == buttons
-        press(page, "Sign out")
-        expect(page.get_by_role("dialog")).to_be_visible()
     client.resume_job("ci/paused")
-
-
-def test_only_an_admin_is_offered_to_undo_a_cancellation(page: Page, cluster: Nodes, client: LockdClient) -> None:
-    with cluster.client(token="ci") as ci:
-        lock = ci.run_lock("ci/index", "v1")
-        assert lock.acquire()
-        lock.release()
-    client.cancel_run("ci/index", reason="wrong input")
-    for identity, buttons in (("ci", []), ("admin", ["Allow to run again…"])):
-        visit(page, "/ui/lock?name=ci/index", cluster.secured.secret(identity))
-        expect(page.locator("#failure")).to_contain_text("The last run was cancelled")
-        assert page.locator("#failure button").all_text_contents() == buttons
-        press(page, "Sign out")
-        expect(page.get_by_role("dialog")).to_be_visible()
 
 
 def test_token_whose_response_was_lost_is_created_once_and_shown(
@@ -136,11 +128,13 @@ def test_token_whose_response_was_lost_is_created_once_and_shown(
     expect(page.locator("#who")).to_contain_text("deploy")
 
 
-@pytest.mark.parametrize("id", [1, 2, 3])
+@pytest.mark.parametrize("role", mostly_long(["follower", "leader"]))
 def test_open_page_says_that_its_token_was_revoked(
-    chromium: Browser, cluster: Nodes, client: LockdClient, id: int
+    chromium: Browser, cluster: Nodes, client: LockdClient, role: str
 ) -> None:
-    token = client.create_token(f"guest{id}", "read")
+    leader = cluster.wait_until_healthy()
+    id = leader if role == "leader" else cluster.others(leader)[0]
+    token = client.create_token(f"guest-{role}", "read")
     cluster.wait_until_caught_up()
     with looking(chromium, cluster.url(id), ignore_https_errors=True) as page:
         visit(page, "/ui/locks", token.secret)
