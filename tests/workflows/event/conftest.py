@@ -1,5 +1,7 @@
 """Fixtures for eHive pipelines on SQLite and on MariaDB, and for an event service and its workers."""
 
+# ruff: noqa: F811  # Fixtures are imported, and then named as arguments.
+
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +15,7 @@ from lockd.workflows.jobs import Database, Jobs, WorkerPool
 from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd_client import LockdClient
 from tests.workflows.event.hives import Hive, write_lookups
+from tests.workflows.jobs.speed import prompt_workers, statements_compiled_once  # noqa: F401  # fixtures
 
 
 @pytest.fixture
@@ -51,7 +54,7 @@ def events(settings: Settings, jobs: Jobs, lockd_client: LockdClient) -> Events:
 
 
 @pytest.fixture
-def serve(jobs: Jobs, lockd_client: LockdClient, monkeypatch) -> Iterator[Callable[..., WorkerPool]]:
+def serve(jobs: Jobs, lockd_client: LockdClient, monkeypatch, prompt_workers) -> Iterator[Callable[..., WorkerPool]]:
     """Yields a function that starts a worker pool for an event service. eHive is polled at short intervals."""
     for name in ("POLL_MIN_S", "POLL_MAX_S", "RECHECK_S"):
         monkeypatch.setattr(tracking, name, 0.05)

@@ -5,11 +5,13 @@ tests/suites/ehive compares it with a real eHive.
 
 import json
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Any
 
-from sqlalchemy import Connection, text
+from sqlalchemy import URL, Connection, Engine, NullPool, create_engine, text
 
 from lockd.workflows.databases import Address, connected
 from lockd.workflows.event import Settings
@@ -71,6 +73,24 @@ ALTER TABLE log_message ADD FOREIGN KEY (job_id) REFERENCES job(job_id) ON DELET
 """
 
 
+@cache
+def _server(host: str, port: int, user: str, password: str) -> Engine:
+    url = URL.create("mysql+pymysql", user, password, host, port, query={"ssl_disabled": "true"})
+    return create_engine(url, poolclass=NullPool)
+
+
+@contextmanager
+def writing(address: Address) -> Iterator[Connection]:
+    """Opens a transaction in a pipeline, as eHive would. On a server, this costs a fraction of connected()."""
+    if address.engine == "sqlite":
+        with connected(address, write=True) as connection:
+            yield connection
+    else:
+        with _server(address.host, address.port, address.user, address.password).begin() as connection:
+            connection.exec_driver_sql(f"USE {address.name}")
+            yield connection
+
+
 class Hive:
     """An eHive pipeline, whose tables are created in an existing empty database.
 
@@ -81,7 +101,7 @@ class Hive:
         self.address = address
         is_sqlite = address.engine == "sqlite"
         tables = _TABLES.format(counts="AUTOINCREMENT" if is_sqlite else "AUTO_INCREMENT")
-        with connected(address, write=True) as connection:
+        with writing(address) as connection:
             for statement in (tables if is_sqlite else f"{tables};{_KEYS}").split(";"):
                 connection.execute(text(statement))
             for id, name in enumerate(ANALYSES, 1):
@@ -101,7 +121,7 @@ class Hive:
 
     def execute(self, statement: str, **values: Any) -> Any:
         """Runs a statement, and returns its rows or the id of the row that it inserted."""
-        with connected(self.address, write=True) as connection:
+        with writing(self.address) as connection:
             return _say(connection, statement, values)
 
     def jobs(self) -> Mapping[int, str]:
@@ -126,12 +146,12 @@ class Hive:
 
     def sync(self) -> None:
         """Updates the status of each analysis, like `beekeeper.pl -sync`."""
-        with connected(self.address, write=True) as connection:
+        with writing(self.address) as connection:
             sync(connection)
 
     def job(self, analysis: str, status: str, led_by: int | None = None, controls: int | None = None) -> int:
         """Inserts a job and returns its id."""
-        with connected(self.address, write=True) as connection:
+        with writing(self.address) as connection:
             number = (_say(connection, "SELECT MAX(job_id) AS newest FROM job", {})[0].newest or 0) + 1
             return int(
                 _say(

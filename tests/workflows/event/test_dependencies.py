@@ -74,13 +74,7 @@ def test_ehive_job_that_reuses_an_existing_job_shares_its_outcome(either_hive, i
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("ended", "runtime_msec", "reused"),
-    [("09:00:00", 5, 1), ("11:00:00", 5, 1), ("12:00:00", None, 1), ("12:01:00", 90_000, 1), ("12:01:00", 30_000, 0)],
-)
-def test_job_of_another_event_counts_as_reused_if_it_started_before_it_was_needed(
-    either_hive, ended, runtime_msec, reused
-):
+def test_job_of_another_event_counts_as_reused_if_it_started_before_it_was_needed(either_hive):
     """The event's first job ends at 10:00, and its child leads to the shared job at 12:00."""
     hive = either_hive
     shared = hive.job("merge", "DONE", led_by=hive.job("dump_dna", "DONE"))
@@ -91,8 +85,15 @@ def test_job_of_another_event_counts_as_reused_if_it_started_before_it_was_neede
     hive.execute("UPDATE log_message SET when_logged = '2026-01-05 12:00:00'")
     hive.execute("UPDATE job SET when_completed = '2026-01-05 10:00:00'")
     update = "UPDATE job SET when_completed = :ended, runtime_msec = :runtime WHERE job_id = :id"
-    hive.execute(update, ended=f"2026-01-05 {ended}", runtime=runtime_msec, id=shared)
-    assert ehive.read_state(hive.address, root).reused == reused
+    for ended, runtime_msec, reused in (
+        ("09:00:00", 5, 1),
+        ("11:00:00", 5, 1),
+        ("12:00:00", None, 1),
+        ("12:01:00", 90_000, 1),
+        ("12:01:00", 30_000, 0),
+    ):
+        hive.execute(update, ended=f"2026-01-05 {ended}", runtime=runtime_msec, id=shared)
+        assert ehive.read_state(hive.address, root).reused == reused, (ended, runtime_msec)
 
 
 def test_funnel_that_waited_for_a_second_event_is_not_reused_even_if_all_ends_within_a_second(hive):

@@ -15,15 +15,16 @@ OLD = Origin("dump_dna", EVENT, None)
 
 
 @pytest.mark.slow_but_first
-@pytest.mark.parametrize("action", [ehive.read_state, ehive.start, ehive.reset_failed, ehive.remove])
-@pytest.mark.parametrize("status", ["SEMAPHORED", "FAILED"])
-def test_ehive_job_of_another_event_counts_as_missing_and_is_not_changed(either_hive, action, status):
+def test_ehive_job_of_another_event_counts_as_missing_and_is_not_changed(either_hive):
     (id,) = ehive.add(either_hive.address, [("dump_dna", {"event": EVENT, "timestamp": "another submission"})])
-    either_hive.set(id, status)
-    with pytest.raises(ehive.NoSuchJob, match=f"job {id} of .* no longer belongs to this event"):
-        action(either_hive.address, id, OURS)
-    ehive.withdraw(either_hive.address, {id: OURS})
-    assert either_hive.jobs() == {id: status}
+    for status in ("SEMAPHORED", "FAILED"):
+        either_hive.set(id, status)
+        for action in (ehive.read_state, ehive.start, ehive.reset_failed, ehive.remove):
+            with pytest.raises(ehive.NoSuchJob, match=f"job {id} of .* no longer belongs to this event"):
+                action(either_hive.address, id, OURS)
+            assert either_hive.jobs() == {id: status}, action
+        ehive.withdraw(either_hive.address, {id: OURS})
+        assert either_hive.jobs() == {id: status}
 
 
 @pytest.mark.parametrize(

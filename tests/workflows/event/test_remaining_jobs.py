@@ -7,6 +7,7 @@ from lockd.workflows.jobs import WrongState
 from tests.support.eventually import eventually
 from tests.workflows.event.progress import alerts, define, has_ended, is_now, messages, says, submit
 from tests.workflows.event.worker import working
+from tests.workflows.jobs.engines import HIVE_IN_SQLITE
 
 pytestmark = pytest.mark.slow
 
@@ -177,6 +178,7 @@ def test_queued_event_has_an_ehive_job_unless_that_would_deadlock_the_pipeline(e
 
 
 @pytest.mark.parametrize("events_before_the_rule", [0, 3])
+@HIVE_IN_SQLITE
 def test_queued_events_run_in_order_in_a_pipeline_that_waits_for_its_first_analysis(
     events, either_hive, serve, events_before_the_rule
 ):

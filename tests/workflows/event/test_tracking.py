@@ -74,7 +74,7 @@ def test_success_warns_of_an_output_that_is_not_kept(job, work, hive, jobs, monk
     ended = work(job, partial(hive.set, 1, "DONE"))
     assert ended.state is State.COMPLETE
     assert ended.output is None
-    assert "stored only in eHive" in messages(jobs, job)[-2]
+    assert messages(jobs, job)[-2] == "its output has 12 bytes and is stored only in eHive's table result"
 
 
 def test_job_fails_if_ehive_reused_an_earlier_result_even_after_a_retry(job, work, hive, events):

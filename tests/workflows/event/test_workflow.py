@@ -11,7 +11,7 @@ import pytest
 
 from lockd.workflows.databases import stalls
 from lockd.workflows.databases.mysql.connection import open_session
-from lockd.workflows.event import Events, State, submit, tracking
+from lockd.workflows.event import Events, State, submit
 from lockd.workflows.event.values import AlreadyRunning
 from lockd.workflows.jobs import WrongState
 from tests.support.eventually import eventually
@@ -210,7 +210,7 @@ def test_event_service_runs_no_more_subprocesses_at_once_than_configured(events,
     events.settings = replace(events.settings, commands_at_once=2)
     serve(events)
     fields = {"type": "counted", "folder": str(tmp_path)}
-    jobs = [events.submit(EVENT | fields | {"genome": f"g{number}"})[0] for number in range(6)]
+    jobs = [events.submit(EVENT | fields | {"genome": f"g{number}"})[0] for number in range(4)]
     most = [is_now(events, job, State.COMPLETE).output for job in jobs]
     assert max(int(output["stdout"]) for output in most if output) == 2
 
@@ -250,17 +250,6 @@ def test_cancelled_event_job_stops_and_remains_visible_as_cancelled(events, hive
     assert hive.jobs() == {}
     assert not psutil.pid_exists(int(pid))
     eventually(lambda: not list(lockd_client.list()))
-
-
-def test_job_output_over_the_size_limit_is_stored_only_in_ehive(events, hive, serve, jobs, monkeypatch):
-    monkeypatch.setattr(tracking, "OUTPUT_MAX", 5)
-    (job,) = events.submit(EVENT)
-    hive.execute("INSERT INTO result VALUES (1, '[1, 2, 3]')")
-    serve(events)
-    eventually(lambda: hive.jobs() == {1: "READY"})
-    hive.set(1, "DONE")
-    assert is_now(events, job, State.COMPLETE).output is None
-    assert messages(jobs, job)[-2] == "its output has 9 bytes and is stored only in eHive's table result"
 
 
 def test_retried_event_job_resets_its_failed_ehive_jobs_only_after_acquiring_its_lock(

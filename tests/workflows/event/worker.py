@@ -15,9 +15,9 @@ from typing import Any
 
 from sqlalchemy import Connection, text
 
-from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases import Address
 from lockd.workflows.event.ehive import perl
-from tests.workflows.event.hives import ANALYSES, sync
+from tests.workflows.event.hives import ANALYSES, sync, writing
 
 LOOK_S = 0.2
 NEXT_JOB = """
@@ -48,9 +48,9 @@ def working(address: Address) -> Iterator[list[int]]:
 def work(address: Address, stops: threading.Event, tell: Callable[[str], object] = lambda _: None) -> None:
     """Runs ready jobs until `stops` is set, and passes a line about each one to `tell`."""
     while not stops.is_set():
-        with connected(address, write=True) as connection:
+        with writing(address) as connection:
             sync(connection)
-        with connected(address, write=True) as connection:
+        with writing(address) as connection:
             job = _say(connection, NEXT_JOB, {}).first()
             if job:
                 _set(connection, job.job_id, "RUN")
@@ -60,10 +60,10 @@ def work(address: Address, stops: threading.Event, tell: Callable[[str], object]
             continue
         tell(f"job {job.job_id} runs: {input}")
         stops.wait(input.get("event", input).get("seconds", 0))
-        with connected(address, write=True) as connection:
+        with writing(address) as connection:
             status = _do(connection, job, input)
         if status == "DONE":  # eHive releases the funnel in a transaction of its own.
-            with connected(address, write=True) as connection:
+            with writing(address) as connection:
                 _count(connection, job.controlled_semaphore_id, -1)
         tell(f"job {job.job_id} is {status}")
 

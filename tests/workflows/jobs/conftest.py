@@ -1,5 +1,7 @@
 """Fixtures for job databases, each started on first use, and for workers that use a real lockd node."""
 
+# ruff: noqa: F811  # Fixtures are imported, and then named as arguments.
+
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ from lockd_client import LockdClient
 from tests.support import databases
 from tests.support.cluster import Cluster, running
 from tests.workflows.jobs.empty import empty_database
+from tests.workflows.jobs.speed import prompt_workers, statements_compiled_once  # noqa: F401  # fixtures
 
 
 @pytest.fixture(scope="session")
@@ -62,7 +65,7 @@ def client(cluster: Cluster) -> Iterator[LockdClient]:
 
 
 @pytest.fixture
-def serve(local_jobs: Jobs, cluster: Cluster) -> Iterator[Callable[..., WorkerPool]]:
+def serve(local_jobs: Jobs, cluster: Cluster, prompt_workers: None) -> Iterator[Callable[..., WorkerPool]]:
     """Yields a function that starts workers for the jobs in SQLite, given some steps or a workflow."""
     started: list[WorkerPool] = []
 
@@ -78,3 +81,9 @@ def serve(local_jobs: Jobs, cluster: Cluster) -> Iterator[Callable[..., WorkerPo
     yield start
     for workers in started:
         workers.stop()
+
+
+@pytest.fixture
+def impatient_clients(stall_free_clock: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Gives the clients of new workers a short timeout, for a test in which lockd is down."""
+    monkeypatch.setattr(LockdSettings, "client", lambda settings: LockdClient(**settings.client_kwargs(), timeout=1))

@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from lockd.logs.setup import configure_logging
-from lockd.workflows.jobs import Database, Jobs, broker, locks
+from lockd.workflows.jobs import Database, Jobs, broker, locks, pool
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
 from lockd.workflows.steps import Run, Step, Workflow
@@ -53,6 +53,7 @@ def main(role: str, settings: str) -> None:
     flow = workflow(Path(given.pop("notes")))
     broker.SEARCH_INTERVAL_S = given.pop("search_interval", broker.SEARCH_INTERVAL_S)
     locks.TTL_S = short_ttl.TTL_S
+    pool.ORPHAN_SEARCH_S = 0
     common = CommonSettings.of(given, Path())
     jobs = Jobs(Database(common.jobs_uri))
     if role == "worker":

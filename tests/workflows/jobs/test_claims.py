@@ -18,6 +18,7 @@ from lockd.workflows.jobs.claims import (
     jobs_to_stop,
     last_token,
 )
+from tests.workflows.jobs.engines import JOBS_IN_SQLITE
 
 
 @pytest.fixture
@@ -67,12 +68,14 @@ def test_only_one_of_many_workers_claiming_a_job_concurrently_gets_it(jobs: Jobs
     assert last_token(jobs.database, ref.number) == won[0]
 
 
+@JOBS_IN_SQLITE
 def test_a_job_that_has_ended_cannot_be_claimed(jobs: Jobs, ref: JobRef) -> None:
     taken(jobs, ref, 1).write({"state": State.SUCCEEDED})
     with pytest.raises(ClaimLost):
         taken(jobs, ref, 2)
 
 
+@JOBS_IN_SQLITE
 def test_deleting_a_running_job_marks_it_cancelled_until_its_worker_removes_it(jobs: Jobs, ref: JobRef) -> None:
     claim = taken(jobs, ref, 1)
     claim.write({"state": State.RUNNING})
@@ -88,6 +91,7 @@ def test_deleting_a_running_job_marks_it_cancelled_until_its_worker_removes_it(j
         jobs.get("handover", "a")
 
 
+@JOBS_IN_SQLITE
 def test_deleted_job_queues_no_mail(jobs: Jobs, ref: JobRef) -> None:
     claim = taken(jobs, ref, 1)
     jobs.delete("handover", "a")
@@ -109,6 +113,7 @@ def test_deleting_a_job_deletes_its_unsent_mail(jobs: Jobs, ref: JobRef) -> None
     assert sorted(map(tuple, left), key=str) == [("amqp", {"n": 1}), ("amqp", {"n": 1}), ("mail", mail)]
 
 
+@JOBS_IN_SQLITE
 def test_job_update_retried_after_a_lost_database_connection_is_applied_once(
     jobs: Jobs, ref: JobRef, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -134,6 +139,7 @@ def test_job_update_retried_after_a_lost_database_connection_is_applied_once(
     assert jobs.get("handover", "a").done == ("first", "second")
 
 
+@JOBS_IN_SQLITE
 def test_update_that_follows_a_cancellation_is_not_mistaken_for_a_repetition(jobs, ref):
     claim = taken(jobs, ref, 1)
     jobs.cancel("handover", "a")
@@ -150,6 +156,7 @@ def test_update_that_a_cancellation_has_refused_is_applied_when_the_rollback_rep
     assert jobs.get("handover", "a").memory == {"undone": True}
 
 
+@JOBS_IN_SQLITE
 def test_worker_cannot_update_a_job_that_a_retry_has_taken_from_it(jobs, ref):
     claim = taken(jobs, ref, 5)
     jobs.retry("handover", "a", has_failed=lambda _job: True)

@@ -5,7 +5,7 @@ import json
 import random
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
@@ -47,7 +47,6 @@ from lockd.workflows.steps import Run, Step, Workflow
 from tests.support import databases
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
-from tests.support.tiers import REPETITION
 from tests.workflows.jobs.empty import create_database
 from tests.workflows.jobs.history import add_finished_jobs
 
@@ -69,7 +68,19 @@ SCHEMES = {
 }
 CASES = [f"{server}-{scheme}" for server, schemes in SCHEMES.items() for scheme in schemes]
 ON_SERVERS = [f"{server}-{schemes[0]}" for server, schemes in SCHEMES.items() if server != "sqlite"]
-IN_GATE = ["sqlite-sqlite", *ON_SERVERS, "mariadb-mariadb"]
+STOCK = ("sqlite-sqlite", "postgresql-postgresql", "mariadb-mysql", "mysql8-mysql", "mysql57-mysql")
+OTHER_SETTING = pytest.mark.long("repeats a scenario under a database setting or URI scheme that does not bear on it")
+
+
+def on(*bearing: str, cases: Sequence[str] = CASES) -> pytest.MarkDecorator:
+    """Runs a test in all cases. The gate runs those with the stock settings, and those that are named."""
+    in_gate = (*STOCK, *bearing)
+    marked = [pytest.param(case, marks=() if case in in_gate else OTHER_SETTING) for case in cases]
+    return pytest.mark.parametrize("case", marked)
+
+
+ENCODINGS = ("postgresql-latin1-postgresql", "postgresql-sql_ascii-postgresql", "mariadb-old-mysql")
+SCHEMES_ON_STOCK = [case for case in CASES if case.count("-") == 1]
 
 TEXTS = (
     "a",
@@ -137,12 +148,6 @@ def uris(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     return uri_of
 
 
-@pytest.fixture(params=[pytest.param(case, marks=() if case in IN_GATE else REPETITION) for case in CASES])
-def case(request: pytest.FixtureRequest) -> str:
-    """Returns a server and a URI scheme. The gate runs the other spellings of a scheme in only one test."""
-    return str(request.param)
-
-
 @pytest.fixture
 def jobs(uris: Callable[[str], str], case: str) -> Iterator[Jobs]:
     with closing(Database(uris(case))) as database:
@@ -158,7 +163,7 @@ def claim_of(jobs: Jobs, id: str, token: int = 1) -> Claim:
     return claim
 
 
-@pytest.mark.parametrize("case", CASES)
+@on(*ENCODINGS, *SCHEMES_ON_STOCK, "mariadb-old-mariadb")
 def test_json_keeps_every_text_and_number_and_the_order_of_its_keys(jobs: Jobs) -> None:
     deep = json.loads("[" * MARIADB_DEPTH_MAX + "]" * MARIADB_DEPTH_MAX)
     value = {"texts": {text: text for text in (*TEXTS, "")}, "numbers": NUMBERS, "deep": {"x": deep}, "a": None}
@@ -170,6 +175,7 @@ def test_json_keeps_every_text_and_number_and_the_order_of_its_keys(jobs: Jobs) 
         assert json.dumps(stored) == json.dumps(value)
 
 
+@on(*ENCODINGS)
 def test_label_matches_only_its_exact_value(jobs: Jobs) -> None:
     values = (*TEXTS, "🐟" * tables.LABEL_MAX)
     submitted = jobs.submit_all(KIND, [Submission({}, {"genome": value}) for value in values])
@@ -182,6 +188,7 @@ def test_label_matches_only_its_exact_value(jobs: Jobs) -> None:
         jobs.submit(KIND, Submission({}, {"genome": values[-1] + "x"}))
 
 
+@on(*ENCODINGS)
 def test_label_is_found_by_a_part_in_any_case_and_without_wildcards(jobs: Jobs) -> None:
     for name in ("Homo_sapiens_core", "homoxsapiens", "mus/musculus"):
         jobs.submit(KIND, Submission({}, labels={"database": name}))
@@ -189,6 +196,7 @@ def test_label_is_found_by_a_part_in_any_case_and_without_wildcards(jobs: Jobs) 
         assert len(jobs.list(kind=KIND, labels={"database": listing.Containing(part)}).jobs) == count
 
 
+@on(*ENCODINGS)
 def test_label_is_found_by_a_species_name_as_people_write_it(jobs: Jobs) -> None:
     names = ("mus_musculus", "Mus musculus", "mus_spretus", "balaenoptera_musculus", "Épi")
     for name in names:
@@ -201,6 +209,7 @@ def test_label_is_found_by_a_species_name_as_people_write_it(jobs: Jobs) -> None
         assert set(filter(search.matches, names)) == expected
 
 
+@on(*ENCODINGS)
 def test_id_matches_only_its_exact_value(jobs: Jobs) -> None:
     longest = "x" * tables.ID_MAX
     for id in ("a", longest):
@@ -210,6 +219,7 @@ def test_id_matches_only_its_exact_value(jobs: Jobs) -> None:
             method(KIND, id)
 
 
+@on(*ENCODINGS)
 def test_message_keeps_its_text_and_escapes_only_what_the_database_cannot_store(jobs: Jobs, case: str) -> None:
     fish = "\\U0001f41f" if "latin1" in case else "🐟"
     text = "ä 🐟 '\\ \0 \udcff "
@@ -221,12 +231,14 @@ def test_message_keeps_its_text_and_escapes_only_what_the_database_cannot_store(
     assert len(long.message) == MESSAGE_MAX
 
 
+@on("mariadb-old-mysql")
 def test_largest_token_and_page_token_are_accepted(jobs: Jobs) -> None:
     claim = claim_of(jobs, "a", token=2**63 - 1)
     assert claims.last_token(jobs.database, claim.number) == 2**63 - 1
     assert len(jobs.list(kind=KIND, before=10**18 - 1).jobs) == 1
 
 
+@on("mariadb-old-mysql")
 def test_job_with_the_largest_event_and_output_succeeds_and_is_listed(jobs: Jobs, case: str, cluster: Cluster) -> None:
     output = '"' * (OUTPUT_MAX // 2 - 1)  # JSON doubles its size, and SQL does so again.
 
@@ -254,6 +266,7 @@ def test_job_with_the_largest_event_and_output_succeeds_and_is_listed(jobs: Jobs
         assert "max_allowed_packet is 1048576" in jobs.reports(KIND, "a")[0].message
 
 
+@on("mariadb-old-mysql")
 def test_pages_contain_exactly_the_matching_jobs(jobs: Jobs, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listing, "SAMPLE", 3)
     failed = set(random.Random(1).sample(range(1, 41), 12))
@@ -271,6 +284,7 @@ def test_pages_contain_exactly_the_matching_jobs(jobs: Jobs, monkeypatch: pytest
         assert [job.number for page in pages for job in page.jobs] == sorted(expected, reverse=True)
 
 
+@on("pgbouncer-postgresql", "mariadb-snapshots-mysql", "mariadb-snapshots-mariadb", "mariadb-old-mysql")
 def test_concurrent_requests_all_take_effect(jobs: Jobs) -> None:
     def live(number: int) -> None:
         jobs.submit(KIND, Submission({}, id="shared"))
@@ -341,7 +355,7 @@ def transactions(jobs: Jobs) -> list[Callable[[Database], object]]:
     ]
 
 
-@pytest.mark.parametrize("case", ON_SERVERS)
+@on("pgbouncer-postgresql", "mariadb-old-mysql", cases=ON_SERVERS)
 def test_others_go_on_after_a_process_falls_silent_in_each_kind_of_transaction(
     jobs: Jobs, uris: Callable[[str], str], case: str
 ) -> None:
@@ -378,7 +392,7 @@ def test_others_go_on_after_a_process_falls_silent_in_each_kind_of_transaction(
         assert [report.message for report in Jobs(silent).reports(KIND, "write")] == ["once"]
 
 
-@pytest.mark.parametrize("case", ON_SERVERS)
+@on("pgbouncer-postgresql", "mariadb-snapshots-mysql", cases=ON_SERVERS)
 def test_waiting_transaction_gives_up_but_a_request_is_repeated(
     jobs: Jobs, uris: Callable[[str], str], case: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -436,6 +450,7 @@ def test_rewrite_leaves_no_timeout_in_the_sessions_of_a_pooler(jobs: Jobs) -> No
             assert connection.exec_driver_sql("SHOW lock_timeout").scalar() == "0"
 
 
+@on("mariadb-old-mysql")
 def test_start_finds_the_handovers_that_an_earlier_release_has_left_incomplete(jobs: Jobs, tmp_path: Path) -> None:
     spec = {"src_uri": "mysql://a/oat_core_1_1", "tgt_uri": "mysql://b/oat_core_1_1", "GRCh37": False}
     older, newer = (jobs.submit("handover", Submission(spec, id=id)) for id in ("older", "newer"))

@@ -12,6 +12,8 @@ from lockd.workflows.jobs import Database, DatabaseDown, Jobs, State, Submission
 from lockd.workflows.jobs.claims import Claim
 from lockd.workflows.jobs.erasure import Eraser
 from tests.support.eventually import eventually
+from tests.support.tiers import mostly_long
+from tests.workflows.jobs.engines import JOBS_IN_SQLITE
 
 SECRET = "S3cret"
 
@@ -66,8 +68,15 @@ def test_ended_job_keeps_its_passwords_only_if_it_can_be_retried(local_jobs, kin
     assert local_jobs.get(kind, "a:b@c:1").spec["job"] == "a:b@c:1"
 
 
-@pytest.mark.parametrize("ending", ["succeeded", "deleted"])
 @pytest.mark.slow
+@pytest.mark.parametrize(
+    ("address", "ending"),
+    [
+        *((server, "succeeded") for server in ("sqlite", "postgresql", "mariadb")),
+        *mostly_long((server, "deleted") for server in ("sqlite", "postgresql", "mariadb")),
+    ],
+    indirect=["address"],
+)
 def test_passwords_are_erased_from_the_free_space_of_the_database(jobs, ending):
     eraser, chance = Eraser(jobs.database), random.Random(1)
     eraser.rewrite()
@@ -130,6 +139,7 @@ def test_database_is_not_rewritten_for_a_job_without_passwords(local_jobs, monke
     assert not rewrites
 
 
+@JOBS_IN_SQLITE
 def test_restart_rewrites_the_database_only_if_a_password_may_remain(jobs, monkeypatch):
     rewrites: list[None] = []
     monkeypatch.setattr(jobs.database, "rewrite_jobs", lambda: rewrites.append(None))

@@ -140,6 +140,7 @@ def test_pool_recovers_when_the_job_that_could_not_start_is_cancelled(
     eventually(lambda: not workers.problem)
 
 
+@pytest.mark.usefixtures("impatient_clients", "prompt_workers")
 def test_service_with_a_broker_is_stuck_while_lockd_is_down(local_jobs: Jobs, cluster: Cluster) -> None:
     lockd = LockdSettings(endpoints=tuple(cluster.endpoints()))
     common = CommonSettings(jobs_uri="", broker_uri="memory://", lockd=lockd)

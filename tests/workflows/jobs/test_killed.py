@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from lockd.testing import InProcessLockd
 from lockd.workflows.jobs import Job, Jobs, State, Submission
 from lockd.workflows.reports import Reports
 from lockd.workflows.settings import CommonSettings
@@ -18,6 +19,7 @@ from lockd_client import LockdClient
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 from tests.support.proxy import Proxy
+from tests.workflows import short_ttl
 from tests.workflows.jobs.processes import Program
 from tests.workflows.jobs.program import workflow
 from tests.workflows.rabbitmq import MISSING, RabbitMQ, is_installed
@@ -40,6 +42,12 @@ def settings(cluster: Cluster, tmp_path: Path) -> dict[str, Any]:
     }
 
 
+@pytest.fixture
+def on_manual_clock(settings: dict[str, Any], lockd_server: InProcessLockd) -> None:
+    """Points the workers at a node whose leases end only when the test says so."""
+    settings["lockd_endpoints"] = [lockd_server.endpoint]
+
+
 def acts(settings: dict[str, Any], id: str = "a") -> list[str]:
     path = Path(settings["notes"])
     lines = path.read_text().splitlines() if path.exists() else []
@@ -53,15 +61,18 @@ def has_succeeded(jobs: Jobs, id: str = "a") -> Job | None:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("on_manual_clock")
 def test_killed_workflow_service_resumes_its_job_at_the_interrupted_step_after_a_restart(
-    local_jobs: Jobs, settings: dict[str, Any], client: LockdClient, tmp_path: Path
+    local_jobs: Jobs, settings: dict[str, Any], lockd_server: InProcessLockd, tmp_path: Path
 ) -> None:
+    client = lockd_server.client()
     with Program(tmp_path, "service", settings) as service:
         local_jobs.submit("handover", Submission({"stays": True}, id="a"))
         eventually(lambda: local_jobs.get("handover", "a").memory)
         assert list(client.list())
         service.end()
-        eventually(lambda: not list(client.list()))
+        lockd_server.advance(short_ttl.TTL_S)
+        assert not list(client.list())
         service.start()
         eventually(lambda: has_succeeded(local_jobs))
         assert service.end(signal.SIGTERM) == 0

@@ -140,8 +140,12 @@ def test_job_has_no_lease_left_once_one_of_its_locks_was_broken(job_locks: JobLo
 def test_job_confirms_a_break_that_outlasts_its_time_to_stop(job_locks: JobLocks, client: LockdClient) -> None:
     assert take(job_locks, a=False)
     with ThreadPoolExecutor(1) as pool:
-        breaking = pool.submit(client.break_hold, client.holders("a")[0].token, reason="stuck", stop_within=TIMEOUT_S)
-        eventually(lambda: job_locks.lease_remaining() == 0)
+        token = client.holders("a")[0].token
+        breaking = pool.submit(client.break_hold, token, reason="stuck", stop_within=TIMEOUT_S)
+        eventually(lambda: job_locks.loss)
+        with job_locks.client._transport.locked_engine() as engine:
+            engine.leases.taken[token].deadline = 0  # The job's time to stop ends before the node's, as it always does.
+        assert job_locks.lease_remaining() == 0
         job_locks.close()
         assert breaking.result().confirmed
 

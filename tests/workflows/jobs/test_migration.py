@@ -17,7 +17,7 @@ from lockd.workflows.databases import Address
 from lockd.workflows.jobs import Database, Jobs, Submission, database, migration
 from tests.compatibility.released import as_released, unpack_code
 from tests.support.eventually import eventually
-from tests.workflows.jobs.empty import empty_database
+from tests.workflows.jobs.empty import create_database, empty_database
 
 pytestmark = pytest.mark.external
 
@@ -43,11 +43,27 @@ def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return unpack_code("44382b68", tmp_path_factory.mktemp("release"))
 
 
-@pytest.fixture(params=["mysql8", "mariadb"])
-def uri(request: pytest.FixtureRequest) -> Iterator[str]:
-    server: Address = request.getfixturevalue(request.param)
-    with empty_database(server.uri, "CHARACTER SET latin1") as made:
-        yield made.replace("mysql+", "mariadb+") if request.param == "mariadb" else made
+@pytest.fixture(scope="module", params=["mysql8", "mariadb"])
+def server(request: pytest.FixtureRequest) -> str:
+    found: Address = request.getfixturevalue(request.param)
+    return found.uri.replace("mysql:", "mariadb+pymysql:", 1) if request.param == "mariadb" else found.uri
+
+
+@pytest.fixture(scope="module")
+def before(release: Path, server: str) -> object:
+    """Lets the release fill the database `released`, and returns the jobs as it sees them."""
+    return run_release(release, create_database(server, "released", "CHARACTER SET latin1"))
+
+
+@pytest.fixture
+def uri(server: str, before: object) -> Iterator[str]:
+    """Yields the URI of a copy of the release's database."""
+    with empty_database(server, "CHARACTER SET latin1") as made:
+        with create_engine(made, poolclass=NullPool).begin() as connection:
+            for table in connection.exec_driver_sql("SHOW TABLES FROM released").scalars().all():
+                connection.exec_driver_sql(f"CREATE TABLE {table} LIKE released.{table}")
+                connection.exec_driver_sql(f"INSERT INTO {table} SELECT * FROM released.{table}")
+        yield made
 
 
 def run_release(release: Path, uri: str) -> object:
@@ -64,8 +80,9 @@ def is_converted(opened: Database) -> bool:
         return not migration.pending_statements(connection)
 
 
-def test_converted_database_keeps_its_jobs_and_is_shared_with_the_release(release: Path, uri: str) -> None:
-    before = run_release(release, uri)
+def test_converted_database_keeps_its_jobs_and_is_shared_with_the_release(
+    release: Path, before: object, uri: str
+) -> None:
     with closing(Database(uri)) as opened:
         jobs = Jobs(opened)
         assert is_converted(opened)
@@ -77,10 +94,9 @@ def test_converted_database_keeps_its_jobs_and_is_shared_with_the_release(releas
 
 
 def test_database_that_is_being_backed_up_works_and_is_converted_at_the_next_start(
-    release: Path, uri: str, monkeypatch: pytest.MonkeyPatch
+    before: object, uri: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "MIGRATION_WAIT_S", 1)
-    before = run_release(release, uri)
     with create_engine(uri, poolclass=NullPool).begin() as backup, capture_logs() as logs:
         backup.exec_driver_sql("SELECT id FROM lockd_jobs")
         with closing(Database(uri)) as opened:
@@ -94,10 +110,9 @@ def test_database_that_is_being_backed_up_works_and_is_converted_at_the_next_sta
 
 
 def test_start_waits_for_a_conversion_that_outlasts_its_timeouts(
-    release: Path, uri: str, monkeypatch: pytest.MonkeyPatch
+    before: object, uri: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(database, "MIGRATION_WAIT_S", 1)
-    before = run_release(release, uri)
     engine = create_engine(uri.replace("mariadb+", "mysql+"), poolclass=NullPool)
     is_running = migration.is_running
     with engine.connect() as other, ThreadPoolExecutor(1) as thread, engine.connect() as reader:

@@ -15,7 +15,7 @@ from tests.support.proxy import Proxy
 from tests.workflows.jobs.empty import empty_database
 
 
-def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Cluster) -> None:
+def test_a_job_waits_until_its_database_is_back(mariadb: Address, cluster: Cluster, prompt_workers: None) -> None:
     reached, goes_on = threading.Event(), threading.Event()
     acts: list[str] = []
 

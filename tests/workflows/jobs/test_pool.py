@@ -268,6 +268,7 @@ def test_a_deadlock_fails_one_of_the_jobs(local_jobs: Jobs, serve: Serve, client
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("impatient_clients")
 def test_job_stays_queued_while_lockd_is_down_and_its_status_says_how_to_start_lockd(
     local_jobs: Jobs, serve: Serve, cluster: Cluster
 ) -> None:

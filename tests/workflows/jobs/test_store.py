@@ -24,6 +24,7 @@ from lockd.workflows.jobs import (
     tables,
 )
 from lockd.workflows.serving.job_api import JobApi
+from tests.workflows.jobs.engines import JOBS_IN_SQLITE
 
 SPEC = {"src_uri": "mysql://ada:s3cret@db/homo_sapiens_core_100_38", "nested": {"n": 1, "list": [1.5, None, "ä"]}}
 
@@ -40,6 +41,7 @@ def test_job_persists_after_its_database_is_reopened(address: str) -> None:
     assert "s3cret" not in repr(job)
 
 
+@JOBS_IN_SQLITE
 def test_resubmitting_a_job_id_returns_the_existing_job_only_if_the_parameters_are_the_same(jobs: Jobs) -> None:
     job = jobs.submit("handover", Submission(SPEC, id="a"))
     assert jobs.submit("handover", Submission(SPEC, id="a")) == job
@@ -84,6 +86,7 @@ def test_invalid_job_id_is_refused(local_jobs: Jobs, id: str) -> None:
         local_jobs.submit("handover", Submission(SPEC, id=id))
 
 
+@JOBS_IN_SQLITE
 def test_job_list_is_paginated_newest_first(jobs: Jobs) -> None:
     for number in range(7):
         jobs.submit("handover", Submission({"n": number}, {"release": f"{number % 2}", "who": "ada"}, id=f"{number}"))
@@ -104,6 +107,7 @@ def test_job_list_is_paginated_newest_first(jobs: Jobs) -> None:
     assert jobs.list(labels={"release": "2"}).jobs == ()
 
 
+@JOBS_IN_SQLITE
 def test_job_list_filters_by_several_states(jobs: Jobs) -> None:
     states = [State.QUEUED, State.FAILED, State.SUCCEEDED, State.FAILED, State.QUEUED]
     for number, state in enumerate(states):
@@ -115,6 +119,7 @@ def test_job_list_filters_by_several_states(jobs: Jobs) -> None:
     assert [job.id for job in jobs.list(states=[State.FAILED, State.SUCCEEDED], before=page.before).jobs] == ["1"]
 
 
+@JOBS_IN_SQLITE
 def test_deleted_job_is_unknown_and_its_id_can_be_reused(jobs: Jobs) -> None:
     jobs.submit("handover", Submission(SPEC, {"release": "100"}, id="a"))
     jobs.delete("handover", "a")
@@ -164,6 +169,7 @@ def test_invalid_job_database_uri_is_refused_without_showing_its_password(addres
     assert "s3cret" not in str(caught.value)
 
 
+@JOBS_IN_SQLITE
 def test_job_database_with_a_newer_schema_version_is_refused(address: str) -> None:
     database = Database(address)
     with database.writing() as connection:

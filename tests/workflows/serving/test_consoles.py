@@ -10,8 +10,9 @@ import shutil
 import ssl
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -509,6 +510,7 @@ def test_no_retry_is_offered_once_a_database_is_superseded(events, handovers, ex
         expect(page.get_by_role("button", name="Retry…")).to_have_count(0)
 
 
+@PRESENTATION
 def test_queued_job_is_found_by_its_species_and_links_to_the_job_ahead(events, example):
     ahead = example.run("endless", "rana_temporaria", "RUNNING")
     queued = example.run("endless", "rana_temporaria", "SUBMITTED")
@@ -558,30 +560,56 @@ def test_list_says_which_jobs_it_could_not_read(events):
     expect(events.get_by_text("This list is not complete: the pipeline timed out")).to_be_visible()
 
 
-@pytest.mark.parametrize("path", ["/v1/jobs", "/jobs"])
-def test_example_event_of_the_api_documentation_succeeds(events, example, path):
+def send_from_document(service: httpx.Client, path: str, folder: Path) -> str:
+    """Posts the example that the OpenAPI document has for a path, and returns the successful response."""
+    document = service.get("/openapi.json").json()
+    media = document["paths"][path]["post"]["requestBody"]["content"]["application/json"]
+    given = (
+        media.get("example") or document["components"]["schemas"][media["schema"]["$ref"].split("/")[-1]]["examples"][0]
+    )
+    body = json.dumps(given).replace("/tmp/workflows", str(folder))
+    return service.post(path, json=json.loads(body)).raise_for_status().text
+
+
+def send_from_page(chromium: Browser, service: httpx.Client, path: str, folder: Path) -> str:
+    """Does the same in Swagger UI."""
+    with looking(chromium, str(service.base_url), ignore_https_errors=True) as page:
+        page.goto("/apidocs")
+        operation = page.locator(".opblock-post").filter(has=page.locator(f'[data-path="{path}"]'))
+        operation.locator(".opblock-summary-control").click()
+        operation.get_by_role("button", name="Try it out").click()
+        body = operation.locator("textarea")
+        body.fill(body.input_value().replace("/tmp/workflows", str(folder)))
+        operation.get_by_role("button", name="Execute").click()
+        expect(operation.locator(".live-responses-table tbody .response-col_status")).to_have_text("200")
+        return operation.locator(".live-responses-table").inner_text()
+
+
+IN_SWAGGER_UI = pytest.mark.long("sends an example through Swagger UI, which the gate sends directly")
+
+
+@pytest.fixture
+def send_example(request: pytest.FixtureRequest, chromium: Browser) -> Callable[[httpx.Client, str, Path], str]:
+    return partial(send_from_page, chromium) if request.param == "page" else send_from_document
+
+
+@pytest.mark.parametrize(
+    ("send_example", "path"),
+    [("page", "/v1/jobs"), ("document", "/jobs"), pytest.param("page", "/jobs", marks=IN_SWAGGER_UI)],
+    indirect=["send_example"],
+)
+def test_example_event_of_the_api_documentation_succeeds(send_example, example, path):
     before = len(example.jobs("homo_sapiens"))
-    events.goto("/apidocs")
-    operation = events.locator(".opblock-post").filter(has=events.locator(f'[data-path="{path}"]'))
-    operation.locator(".opblock-summary-control").click()
-    operation.get_by_role("button", name="Try it out").click()
-    operation.get_by_role("button", name="Execute").click()
-    expect(operation.locator(".live-responses-table")).to_contain_text("dump_genes")
+    assert "dump_genes" in send_example(example.events, path, example.folder)
     assert len(example.jobs("homo_sapiens")) == before + 1
     eventually(lambda: example.jobs("homo_sapiens")[0]["completedMs"] != "0")
     assert example.jobs("homo_sapiens")[0]["state"] == "COMPLETE"
 
 
 @pytest.mark.parametrize("path", ["/v1/handovers", "/jobs"])
-def test_example_handover_of_the_api_documentation_succeeds_in_the_folder_of_the_manual(handovers, example, path):
-    handovers.goto("/apidocs")
-    operation = handovers.locator(".opblock-post").filter(has=handovers.locator(f'[data-path="{path}"]'))
-    operation.locator(".opblock-summary-control").click()
-    operation.get_by_role("button", name="Try it out").click()
-    body = operation.locator("textarea")
-    body.fill(body.input_value().replace("/tmp/workflows", str(example.folder)))
-    operation.get_by_role("button", name="Execute").click()
-    expect(operation.locator(".live-responses-table tbody .response-col_status")).to_have_text("200")
+@pytest.mark.parametrize("send_example", ["document", pytest.param("page", marks=IN_SWAGGER_UI)], indirect=True)
+def test_example_handover_of_the_api_documentation_succeeds_in_the_folder_of_the_manual(send_example, example, path):
+    send_example(example.handovers, path, example.folder)
     newest = "/v1/handovers?contact=me@example.org&pageSize=1"
     eventually(lambda: example.handovers.get(newest).json()["handovers"][0]["state"] == "SUCCEEDED")
 

@@ -55,7 +55,7 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path: Path, lockd_client: LockdClient) -> Iterator[Site]:
+def site(tmp_path: Path, lockd_client: LockdClient, prompt_workers: None) -> Iterator[Site]:
     (tmp_path / "staging").mkdir()
     (tmp_path / "checks.yml").write_text(json.dumps([CHECK]))
     values = {"staging_uri": f"sqlite:///{tmp_path}/staging/", "dc_uri": f"{tmp_path}/checks.yml"}

@@ -11,11 +11,13 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import httpx
+import psutil
 import pytest
 from click.testing import CliRunner
 
 from lockd.cli import main
 from tests.suites.handover_crashes.world import Program
+from tests.support import forking
 from tests.support.cluster import ROOT, Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 from tests.support.log_collector import Collector
@@ -25,6 +27,14 @@ from tests.workflows.handover import samples
 
 def command(*arguments: str) -> list[str]:
     return [sys.executable, "-m", "lockd", *arguments]
+
+
+def fork(home: Path, *arguments: str) -> subprocess.Popen[str]:
+    """Starts the handover service without a cluster, and with its log in a pipe."""
+    words = command("handover", "serve", *arguments)
+    environment = {"HOME": str(home), "LOCKD_ENDPOINTS": f"127.0.0.1:{free_port()}"}
+    modules = ["lockd.workflows.serving.main"]
+    return forking.start(words, modules, cwd=ROOT, env=environment, stderr=subprocess.PIPE, text=True)
 
 
 @pytest.fixture
@@ -69,7 +79,7 @@ def test_service_with_a_blocked_log_completes_and_audits_a_handover_and_exits_cl
             except httpx.TransportError:
                 return False
 
-        eventually(is_ready)
+        eventually(is_ready, every_s=0.2)
         submit = ["handover", "submit", uri, "--contact", "ann@example.org", "--comment", "new genes", "--follow"]
         result = CliRunner(env={"LOCKD_HANDOVER": f"127.0.0.1:{port}"}).invoke(main, submit)
         assert result.exit_code == 0, result.output
@@ -95,16 +105,11 @@ def test_service_with_a_blocked_log_completes_and_audits_a_handover_and_exits_cl
 def test_service_exits_with_the_reason_for_an_invalid_setting(
     tmp_path: Path, arguments: tuple[str, ...], code: int, said: str
 ) -> None:
-    done = subprocess.run(
-        command("handover", "serve", "--data-dir", str(tmp_path), *arguments),
-        env={**os.environ, "PYTHONPATH": f"{ROOT}:{ROOT}/pyclient"},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert done.returncode == code, done.stderr
-    assert said in done.stderr
-    assert "s3cret" not in done.stderr
+    with fork(tmp_path, "--data-dir", str(tmp_path), *arguments) as service:
+        _, log = service.communicate()
+    assert service.returncode == code, log
+    assert said in log
+    assert "s3cret" not in log
 
 
 @pytest.mark.slow
@@ -155,11 +160,8 @@ def test_service_is_stuck_but_ready_while_its_datachecks_cannot_be_read(tmp_path
 
 @pytest.mark.slow
 def test_successor_starts_while_a_service_is_still_stopping(tmp_path: Path) -> None:
-    environment = {"HOME": str(tmp_path), "LOCKD_ENDPOINTS": f"127.0.0.1:{free_port()}"}
-
     def serve() -> subprocess.Popen[str]:
-        words = command("handover", "serve", "--listen", f"127.0.0.1:{free_port(beside=1)}")
-        process = subprocess.Popen(words, cwd=ROOT, env=environment, stderr=subprocess.PIPE, text=True)
+        process = fork(tmp_path, "--listen", f"127.0.0.1:{free_port(beside=1)}")
         stack.enter_context(process)
         stack.callback(process.kill)
         return process
@@ -179,6 +181,6 @@ def test_successor_starts_while_a_service_is_still_stopping(tmp_path: Path) -> N
             database.execute("BEGIN IMMEDIATE")  # The service must not be frozen with SQLite's write lock.
             first.terminate()
             expect(first, "stopping")
-            os.kill(first.pid, signal.SIGSTOP)  # This stands for a step that is slow to stop.
-            os.waitid(os.P_PID, first.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            first.send_signal(signal.SIGSTOP)  # This stands for a step that is slow to stop.
+            eventually(lambda: first.poll() is not None or psutil.Process(first.pid).status() == psutil.STATUS_STOPPED)
         expect(serve(), "serving")
