@@ -3,13 +3,16 @@
 Each server has a folder of its own, and listens only on a Unix socket there unless it is given a port.
 """
 
+import atexit
 import contextlib
+import functools
 import os
 import pwd
 import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -26,13 +29,31 @@ POSTGRESQL = sorted(Path("/usr/lib/postgresql").glob("*/bin"))  # Debian install
 MARIADB_FAST = ("--debug-no-sync", "--innodb-flush-log-at-trx-commit=0")
 """These options of MariaDB avoid disk syncs, since a test's data need not survive a crash."""
 
+MEMORY = "/dev/shm"
+MEMORY_FREE_MIN = 4 << 30
+
+
+def scratch_folder(prefix: str) -> tempfile.TemporaryDirectory[str]:
+    """Returns a temporary folder for databases, which spend most of a test's time creating, syncing and deleting files.
+
+    Under pytest it is in memory, if the system has room there and allows programs. A benchmark's stays on disk.
+    """
+    return tempfile.TemporaryDirectory(prefix=prefix, dir=MEMORY if _can_use_memory() else None)
+
+
+def _can_use_memory() -> bool:
+    if "PYTEST_VERSION" not in os.environ or sys.platform != "linux" or not os.access(MEMORY, os.W_OK):
+        return False
+    system = os.statvfs(MEMORY)
+    return system.f_bavail * system.f_frsize >= MEMORY_FREE_MIN and not system.f_flag & os.ST_NOEXEC
+
 
 @contextlib.contextmanager
 def postgresql() -> Iterator[str]:
     """Runs a PostgreSQL server, and yields the SQLAlchemy URL of an empty database."""
     initdb = shutil.which("initdb", path=os.pathsep.join([os.environ["PATH"], *map(str, POSTGRESQL)]))
     assert initdb, "PostgreSQL is not installed (apt-get install postgresql)"
-    with tempfile.TemporaryDirectory(prefix="postgresql-") as folder:
+    with scratch_folder("postgresql-") as folder:
         data, as_user = f"{folder}/data", _not_root(folder)
         create = [initdb, "-D", data, "-U", "lockd", "-A", "trust", "--no-sync", "-E", "UTF8", "--locale=C.UTF-8"]
         _run([*as_user, *create], folder)
@@ -72,22 +93,40 @@ def mariadb(port: int = 0, *options: str, is_unprivileged: bool = False) -> Iter
     With a `port`, the server also listens on loopback, where root has no password either. `options` are passed to the
     server. If it `is_unprivileged`, it does not run as root even if the tests do.
     """
-    install, server = shutil.which("mariadb-install-db"), shutil.which("mariadbd", path="/usr/sbin:/usr/bin")
-    assert install, "MariaDB is not installed (apt-get install mariadb-server)"
+    server = shutil.which("mariadbd", path="/usr/sbin:/usr/bin")
     assert server, "MariaDB is not installed (apt-get install mariadb-server)"
-    with tempfile.TemporaryDirectory(prefix="mariadb-") as folder:
+    with scratch_folder("mariadb-") as folder:
+        shutil.copytree(initial_mariadb_data(), f"{folder}/data")
         as_user = _not_root(folder) if is_unprivileged else []
-        common = ["--no-defaults", f"--datadir={folder}/data", f"--user={Path(folder).owner()}"]
-        common.append(f"--tmpdir={folder}")  # A starting server deletes all temporary tables in it, even another's.
-        common += MARIADB_FAST
-        _run([*as_user, install, *common, "--auth-root-authentication-method=normal", "--skip-test-db"], folder)
-        command = [*as_user, server, *common, f"--socket={folder}/s", f"--pid-file={folder}/pid"]
+        command = [*as_user, server, *_mariadb_options(folder), f"--socket={folder}/s", f"--pid-file={folder}/pid"]
         command += ["--bind-address=127.0.0.1", f"--port={port}"] if port else ["--skip-networking"]
         # Unless TLS is disabled, PyMySQL loads the system's CA certificates for each connection, which takes 40 ms.
         url = f"mysql+pymysql://root@/?unix_socket={folder}/s&ssl_disabled=true"
         with _serving([*command, *options], folder, f"{folder}/s", url):
             _execute(url, "CREATE DATABASE IF NOT EXISTS guarded")  # It gets the server's default character set.
             yield str(make_url(url).set(database="guarded"))
+
+
+@functools.cache
+def initial_mariadb_data() -> Path:
+    """Returns the data folder of a MariaDB server that has never run, and whose root has no password. Copy it."""
+    install = shutil.which("mariadb-install-db")
+    assert install, "MariaDB is not installed (apt-get install mariadb-server)"
+    folder = scratch_folder("mariadb-initial-")
+    atexit.register(folder.cleanup)
+    options = [*_mariadb_options(folder.name), "--auth-root-authentication-method=normal", "--skip-test-db"]
+    _run([install, *options], folder.name)
+    return Path(folder.name, "data")
+
+
+def _mariadb_options(folder: str) -> list[str]:
+    return [
+        "--no-defaults",
+        f"--datadir={folder}/data",
+        f"--user={Path(folder).owner()}",
+        f"--tmpdir={folder}",  # A starting server deletes all temporary tables in it, even another's.
+        *MARIADB_FAST,
+    ]
 
 
 def _not_root(folder: str) -> list[str]:
@@ -98,7 +137,8 @@ def _not_root(folder: str) -> list[str]:
     if os.getuid() != 0:
         return []
     nobody = pwd.getpwnam("nobody")
-    os.chown(folder, nobody.pw_uid, nobody.pw_gid)
+    for path in (folder, *Path(folder).rglob("*")):
+        os.chown(path, nobody.pw_uid, nobody.pw_gid)
     return ["setpriv", f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
 
 

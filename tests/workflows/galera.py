@@ -1,7 +1,7 @@
 """Runs a temporary Galera cluster on loopback. Debian installs Galera together with MariaDB."""
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 
 from lockd.workflows.databases import Address
 from tests.support import databases
@@ -14,6 +14,11 @@ _OPTIONS = (
     "--wsrep-provider=/usr/lib/galera/libgalera_smm.so",
     "--wsrep-sync-wait=15",  # A query sees everything that was replicated before it.
 )
+
+
+def one_member() -> AbstractContextManager[Address]:
+    """Yields the address of the only member of a new cluster, on which root has no password."""
+    return _member(f"127.0.0.1:{free_port()}", joins="")
 
 
 @contextmanager

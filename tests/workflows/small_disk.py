@@ -8,12 +8,12 @@ import os
 import shutil
 import socket
 import subprocess
-import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
 from lockd.workflows.databases import Address
+from tests.support import databases
 from tests.support.ports import free_port
 from tests.support.servers import serving
 from tests.workflows import mysql_server
@@ -52,20 +52,20 @@ def running(kind: str, tmpdir_bytes: int = 0) -> Iterator[Server]:
             return bool(connection.recv(1))
         return False
 
-    with tempfile.TemporaryDirectory(prefix="small-disk-") as folder:
+    with databases.scratch_folder("small-disk-") as folder:
         Path(folder, "tmp").mkdir()
         common = ["--no-defaults", f"--tmpdir={folder}/tmp", "--user=root", "--innodb-flush-log-at-trx-commit=0"]
         if kind == "mariadb":
             program = shutil.which("mariadbd", path="/usr/sbin:/usr/bin") or "mariadbd"
             common += ["--innodb-log-file-size=16M", "--debug-no-sync"]
-            install = ["mariadb-install-db", *common, "--auth-root-authentication-method=normal", "--skip-test-db"]
+            Path(folder, "initial").symlink_to(databases.initial_mariadb_data())
         else:
             path = mysql_server.PROGRAM if kind == "mysql8" else mysql_server.PROGRAM_57
             program = str(path)
             common += ["--performance-schema=OFF", "--loose-mysqlx=OFF", "--innodb-flush-method=nosync"]
             common += [f"--lc-messages-dir={path.parents[1]}/share/mysql"] if kind == "mysql57" else []
-            install = [program, *common, "--initialize-insecure"]
-        subprocess.run(["unshare", "-r", *install, f"--datadir={folder}/initial"], check=True, capture_output=True)
+            install = [program, *common, "--initialize-insecure", f"--datadir={folder}/initial"]
+            subprocess.run(["unshare", "-r", *install], check=True, capture_output=True)
         Path(folder, "data").mkdir()
         command = [program, *common, f"--datadir={folder}/data", f"--socket={folder}/s"]
         command += ["--bind-address=127.0.0.1", f"--port={port}"]

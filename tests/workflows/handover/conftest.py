@@ -8,10 +8,18 @@ import pytest
 
 from lockd.workflows.databases import Address
 from lockd_client import LockdClient
+from tests.support.databases import scratch_folder
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
 from tests.workflows.handover.samples import CORE
 from tests.workflows.handover.site import Site
+
+
+@pytest.fixture
+def tmp_path() -> Iterator[Path]:
+    """Yields a folder that is in memory if possible."""
+    with scratch_folder("handover-") as folder:
+        yield Path(folder).resolve()
 
 
 @pytest.fixture

@@ -1,5 +1,6 @@
 """Tests that a handover outlasts a server that is not ready, and explains a connection that a proxy has closed."""
 
+import time
 from contextlib import closing
 from dataclasses import replace
 from unittest.mock import Mock
@@ -8,7 +9,7 @@ import pymysql
 import pytest
 
 from lockd.workflows import databases
-from lockd.workflows.databases import Address
+from lockd.workflows.databases import Address, kill_switch
 from lockd.workflows.databases.connections import translate_error
 from lockd.workflows.databases.mysql import omissions
 from lockd.workflows.databases.mysql.connection import first_column, open_session
@@ -16,7 +17,7 @@ from lockd.workflows.handover import build_workflow
 from lockd.workflows.jobs import State
 from lockd.workflows.steps import Failed, TryAgain
 from tests.support.proxy import Proxy
-from tests.workflows.galera import two_members
+from tests.workflows.galera import one_member
 from tests.workflows.handover import samples
 from tests.workflows.handover.engine import Service
 from tests.workflows.handover.stepwise import work
@@ -25,8 +26,8 @@ from tests.workflows.inline import InlineWorker
 
 @pytest.fixture(scope="module")
 def member():
-    with two_members() as (first, _):
-        yield first
+    with one_member() as address:
+        yield address
 
 
 def reject_queries(member, value):
@@ -49,6 +50,8 @@ def test_step_is_retried_while_a_galera_member_is_not_ready(
             raise Failed("the test says so")
 
     monkeypatch.setattr(databases, "copy", copy_and_lose_the_quorum)
+    # A kill switch that the server refuses would wait for the rest of the lease.
+    monkeypatch.setattr(kill_switch, "time", Mock(monotonic=time.monotonic))
     service.submit(samples.make(mariadb.with_name(new_name()), 3), "h", member.with_name(new_name()))
     worker = InlineWorker(service.jobs, service.client)
     try:
