@@ -31,7 +31,7 @@ class SmallRun:
         self.at: Callable[[], object] = lambda: None
         self.moment: Callable[[], object] = lambda: None
         self.pauses: list[float] = []
-        self._memory = "{}"
+        self.memory = "{}"
         self._locks: dict[str, Lock] = {}
 
     @property
@@ -42,11 +42,11 @@ class SmallRun:
         return self.spec
 
     def recall(self, key: str, default: Any = None) -> Any:
-        return json.loads(self._memory).get(key, default)
+        return json.loads(self.memory).get(key, default)
 
     def remember(self, **values: Any) -> None:
         self.moment()
-        self._memory = json.dumps(json.loads(self._memory) | values)
+        self.memory = json.dumps(json.loads(self.memory) | values)
         self.moment()
 
     def report(self, message: str, level: str = "INFO") -> None:

@@ -1,6 +1,5 @@
 """Tests a handover of SQLite files from its first step to its last, including workers that are killed on the way."""
 
-import itertools
 from pathlib import Path
 
 import pytest
@@ -8,9 +7,10 @@ import pytest
 from lockd.workflows import databases
 from lockd.workflows.handover.order import assemblies_lock
 from lockd.workflows.steps import Failed, Stopped
+from tests.support.tiers import REPETITION
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE, genes
-from tests.workflows.handover.site import Killed
+from tests.workflows.handover.site import Killed, Site
 from tests.workflows.handover.small_run import SmallRun
 
 NO_EVENTS = "no events were sent, since event_uri is not set"
@@ -75,25 +75,38 @@ def test_schema_that_was_never_loaded_does_not_cause_a_loaded_database_to_be_dro
     assert ("WARN", f"Kept {old}: {reason}") in run.reports
 
 
-def kill_at(run: SmallRun, moment: int) -> None:
-    moments = itertools.count()
+def kill_at(site: Site, run: SmallRun, moment: int, *, counts_memory: bool = True) -> None:
+    """Kills a run at this moment. A moment counts only if the steps, the files or the run's memory have changed."""
+    seen = set()
 
     def kill() -> None:
-        if next(moments) == moment:
+        names = frozenset(site.folder.glob("*/*"))
+        contents = tuple(path.read_bytes() for path in sorted(names) if path.suffix == ".db")
+        memory = (run.memory, len(run.progressed)) if counts_memory else run.recall("loaded")
+        seen.add((memory, len(run.done), names, contents))
+        if len(seen) > moment:
+            run.moment = lambda: None
             raise Killed
 
     run.moment = kill
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("with_another", [False, True], ids=["alone", "and another one comes between"])
-def test_handover_resumes_after_a_kill_at_any_point(site, with_another):
+@pytest.mark.parametrize(
+    ("with_another", "counts_memory"),
+    [
+        pytest.param(False, True, id="alone"),
+        pytest.param(True, False, id="and another one comes between"),
+        pytest.param(True, True, id="and another one comes between, at more points", marks=REPETITION),
+    ],
+)
+def test_handover_resumes_after_a_kill_at_any_point(site, with_another, counts_memory):
     site.values["dispatch_targets"] = f"core=sqlite:///{site.folder}/web/"
     source, other = site.source(3), site.source(5)
     for moment in range(100):
         samples.sqlite(Path(site.target().path), genes=1)
         run = site.run(source, f"job-{moment}")
-        kill_at(run, moment)
+        kill_at(site, run, moment, counts_memory=counts_memory)
         try:
             site.work(run)
             break
@@ -141,7 +154,7 @@ def test_metadata_store_matches_the_target_database_after_a_handover_is_aborted_
         samples.sqlite(Path(site.target().path), genes=1)
         (site.folder / "state" / "metadata.db").unlink(missing_ok=True)
         run = site.run(source, f"job-{moment}")
-        kill_at(run, moment)
+        kill_at(site, run, moment)
         try:
             site.work(run)
             break
