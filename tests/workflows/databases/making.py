@@ -2,16 +2,15 @@
 
 from pathlib import Path
 
-from sqlalchemy import text
-
-from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases import Address
 from lockd.workflows.databases.connections import quoted
+from lockd.workflows.databases.mysql.connection import open_session
 
 
 def make_empty(address: Address) -> Address:
     if address.engine == "sqlite":
         Path(address.path).touch()
     else:
-        with connected(address.location, write=True) as connection:
-            connection.execute(text(f"CREATE DATABASE {quoted(address.name)}"))
+        with open_session(address.location) as execute:
+            execute(f"CREATE DATABASE {quoted(address.name)}")
     return address

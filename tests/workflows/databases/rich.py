@@ -83,5 +83,9 @@ def described(address: Address) -> dict[str, object]:
 
 
 def rows(address: Address, query: str) -> list[tuple[object, ...]]:
+    """Returns the result of a query. For a server, a percent sign is written twice."""
+    if address.engine == "mysql":  # connected() would set up a new engine, which takes longer than the query.
+        with open_session(address) as execute:
+            return list(execute(query % ()))
     with connected(address) as connection:
         return [tuple(row) for row in connection.exec_driver_sql(query)]

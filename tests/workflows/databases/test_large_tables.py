@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace as changed
+from itertools import product
 from unittest.mock import Mock
 
 import pymysql
@@ -22,6 +23,7 @@ from lockd.workflows.databases.mysql.schema import read_schema
 from lockd.workflows.databases.preflight import CopyOptions
 from lockd.workflows.steps import Failed, Stopped, TryAgain
 from tests.support.eventually import eventually
+from tests.support.tiers import mostly_long
 from tests.workflows import small_disk
 from tests.workflows.databases.rich import create, rows
 
@@ -111,7 +113,8 @@ def sent(monkeypatch):
 
 
 def with_genes(database: Address, definition: str, values: str, columns: str = "") -> Address:
-    numbers = " UNION ALL ".join(f"SELECT {n} AS n" for n in range(1, ROWS + 1))
+    digits = " UNION ALL ".join(f"SELECT {n} AS n" for n in range(20))
+    numbers = f"SELECT 20 * a.n + b.n + 1 AS n FROM ({digits}) AS a, ({digits}) AS b ORDER BY 1 LIMIT {ROWS}"
     with copy_session(create(database, "")) as execute:
         execute(f"CREATE TABLE gene {definition}")
         execute(f"INSERT INTO gene {columns} SELECT {values} FROM ({numbers}) AS numbers")
@@ -364,11 +367,16 @@ def test_copy_is_refused_if_it_is_damaged_during_the_index_build(source, target,
         copy(source, target, TOKEN)
 
 
+CHANGES = [
+    "UPDATE gene SET a = 9 WHERE n = 400",
+    "DELETE FROM gene WHERE n = 399",
+    "REPLACE INTO gene VALUES (999, 1, 1)",
+]
+
+
 @pytest.mark.parametrize(
-    "change",
-    ["UPDATE gene SET a = 9 WHERE n = 400", "DELETE FROM gene WHERE n = 399", "REPLACE INTO gene VALUES (999, 1, 1)"],
+    ("moment", "change"), mostly_long(product(["INSERT INTO `gene`", "CREATE DATABASE"], CHANGES), in_gate=4)
 )
-@pytest.mark.parametrize("moment", ["CREATE DATABASE", "INSERT INTO `gene`"])
 def test_copy_is_refused_if_the_source_changes_ahead_of_the_ranges(source, target, sent, moment, change):
     def change_source(statement):
         if statement.startswith(moment):

@@ -109,10 +109,14 @@ def waiting(server):
         return [statement for (statement,) in execute(query + " OR INFO LIKE %s", "SELECT job.%FOR UPDATE")]
 
 
+def until_nothing_waits(server):
+    eventually(lambda: not waiting(server), every_s=0.25)
+
+
 def pause_until_the_server_gives_up(job, server):
     eventually(lambda: waiting(server))
     job.pause()
-    eventually(lambda: not waiting(server))
+    until_nothing_waits(server)
 
 
 @contextmanager
@@ -218,15 +222,23 @@ def test_no_statement_is_left_waiting_when_a_job_that_was_cut_off_raises(mariadb
     monkeypatch.setattr(kill_switch, "READ_TIMEOUT_S", 2)
     monkeypatch.setattr(connections, "INTERRUPT_TIMEOUT_S", 1)
     database = create(mariadb.with_name(new_name()), TABLES.format(1))
+    is_shortened = threading.Event()
+
+    def note_the_short_timeout(request):
+        if b"FLOOR(1.000 " in request:
+            is_shortened.set()
+
     with Proxy(mariadb.port) as proxy, reading(database):
         result = job.start(databases.drop, changed(database, port=proxy.port))
         eventually(lambda: waiting(database))
+        proxy.before_request = note_the_short_timeout
         job.pause()
+        assert is_shortened.wait(TIMEOUT_S)  # Otherwise the server would wait for half a minute.
         with proxy.blocked():
             job.halted = True
             job.resume(kill_switch.MARGIN_S + 1)
             assert isinstance(result.exception(TIMEOUT_S), TryAgain)
-            eventually(lambda: not waiting(database))
+            until_nothing_waits(database)
     assert databases.tables(database) == ["gene"]
 
 

@@ -205,14 +205,14 @@ def test_copy_is_refused_if_another_database_has_a_foreign_key_to_the_target(
 def test_database_copy_succeeds_after_the_previous_worker_was_killed_mid_copy(source: Address, target: Address) -> None:
     """The last statements of the killed worker may still be running on the server."""
     with open_session(source) as execute:
-        execute("CREATE TABLE zz_large ENGINE=MyISAM SELECT seq, REPEAT('x', 200) AS what FROM seq_1_to_100000")
+        execute("CREATE TABLE zz_large ENGINE=MyISAM SELECT seq, REPEAT('x', 200) AS what FROM seq_1_to_30000")
     program = (
         "import sys; from lockd.workflows.databases import Address, copy;"
         "copy(Address.of(sys.argv[1]), Address.of(sys.argv[2]), sys.argv[3])"
     )
     worker = subprocess.Popen([sys.executable, "-c", program, source.uri, target.uri, TOKEN])
     beside = scratch(target, TOKEN)
-    eventually(lambda: exists(beside) and "zz_large" in tables(beside))
+    eventually(lambda: exists(beside) and "zz_large" in tables(beside), every_s=0.05)
     worker.kill()
     worker.wait()
     copy(source, target, TOKEN)

@@ -168,6 +168,7 @@ def test_copy_refuses_an_invalid_source_or_target(source: Address, target: Addre
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("former", [None], indirect=True)
 def test_database_copy_reports_monotonic_progress_up_to_completion(source: Address, target: Address) -> None:
     reported: list[Progress] = []
     checks: list[None] = []

@@ -42,7 +42,7 @@ class Service:
         return samples.sqlite(self.folder / f"from-{number_of_genes}" / f"{CORE}.db", genes=number_of_genes)
 
     def ended(self, token: str) -> Job:
-        eventually(lambda: self.job(token).state.is_final)
+        eventually(lambda: self.job(token).state.is_final, every_s=0.1)
         return self.job(token)
 
     def job(self, token: str) -> Job:

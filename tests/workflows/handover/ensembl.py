@@ -1,6 +1,7 @@
 """A fake of Ensembl's job services over real HTTP, which accepts jobs by POST and reports their status by GET."""
 
 import json
+import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -91,14 +92,21 @@ def serving(service: Ensembl, base: str = "/jobs") -> Iterator[Ensembl]:
         def log_message(self, format: str, *args: Any) -> None:
             pass
 
+    is_over = threading.Event()
+
+    def serve() -> None:
+        while not is_over.is_set():
+            server.handle_request()
+
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
+        thread = threading.Thread(target=serve)
         thread.start()
-        service.url = f"http://127.0.0.1:{server.server_address[1]}"
+        service.url = f"http://127.0.0.1:{server.server_port}"
         try:
             yield service
         finally:
-            server.shutdown()
+            is_over.set()
+            socket.create_connection(("127.0.0.1", server.server_port)).close()  # This wakes the thread.
             thread.join(60)
 
 

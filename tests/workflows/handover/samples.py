@@ -6,7 +6,8 @@ from pathlib import Path
 
 from sqlalchemy import Connection, text
 
-from lockd.workflows.databases import Address, connected
+from lockd.workflows.databases import Address
+from lockd.workflows.databases.mysql.connection import open_session
 
 CORE = "homo_sapiens_core_100_38"
 
@@ -52,9 +53,10 @@ def execute(path: Path, statement: str) -> None:
 
 
 def make(address: Address, genes: int) -> Address:
-    with connected(address.location, write=True) as connection:
-        connection.execute(text(f"DROP DATABASE IF EXISTS {address.name}"))
-        connection.execute(text(f"CREATE DATABASE {address.name}"))
-    with connected(address, write=True) as connection:
-        fill(connection, genes=genes)
+    with open_session(address.location) as execute:
+        execute(f"DROP DATABASE IF EXISTS {address.name}")
+        execute(f"CREATE DATABASE {address.name}")
+        execute(f"USE {address.name}")
+        for statement in statements(genes, {}):
+            execute(statement)
     return address

@@ -4,6 +4,7 @@ It runs until its standard input is closed, and then prints its counts and whate
 """
 
 import json
+import os
 import sqlite3
 import sys
 import threading
@@ -14,6 +15,7 @@ from contextlib import closing
 from tests.support.eventually import TIMEOUT_S
 
 GENES = 300
+PAUSE_S = 0.005 if os.environ.get("ALL_SQLITE_SWAPS") else 0.025
 
 
 def write(connection: sqlite3.Connection) -> None:
@@ -48,7 +50,7 @@ def main(path: str, journal: str) -> None:
                         counts[name] += 1
                         if counts[name] == 1:
                             ready.wait()
-                        if ended.wait(0.005) or not keeps:
+                        if ended.wait(PAUSE_S) or not keeps:
                             break
         except (sqlite3.Error, AssertionError) as error:
             wrong.append(f"{name}: {error!r}")

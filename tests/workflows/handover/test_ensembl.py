@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
-from sqlalchemy import text
 
 from lockd.workflows import databases
-from lockd.workflows.databases import Address, connected, metadata
+from lockd.workflows.databases import Address, metadata
 from lockd.workflows.handover import Settings, check
 from lockd.workflows.handover.steps.drop_superseded import drop_superseded
 from lockd.workflows.steps import Failed, Stopped, TryAgain
+from tests.workflows.databases.rich import rows
 from tests.workflows.handover.ensembl import Ensembl, Job, serving
 from tests.workflows.handover.samples import make
 from tests.workflows.handover.small_run import SmallRun
@@ -20,8 +20,7 @@ SOURCE, TARGET, FORMER = "homo_sapiens_core_100_38", "staged", "homo_sapiens_cor
 
 
 def genes(address: Address) -> int:
-    with connected(address) as connection:
-        return int(connection.scalar(text("SELECT COUNT(*) FROM gene")) or 0)
+    return len(rows(address, "SELECT * FROM gene"))
 
 
 class Services:
@@ -75,8 +74,7 @@ class Services:
         return sorted(self._made() - self._before)
 
     def _made(self) -> set[str]:
-        with connected(self.server) as connection:
-            return {name for name in connection.scalars(text("SHOW DATABASES")) if "lockd" in name}
+        return {str(name) for (name,) in rows(self.server, "SHOW DATABASES LIKE '%%lockd%%'")}
 
 
 @pytest.fixture

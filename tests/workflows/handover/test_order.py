@@ -33,8 +33,8 @@ pytestmark = pytest.mark.slow
 SEEDS = int(os.environ.get("ORDER_SEEDS", "4"))  # `make suite NAME=handover-order` tries more.
 
 
-@pytest.fixture(autouse=True)
-def add_an_empty_dispatch_target(service):
+@pytest.fixture
+def empty_dispatch_target(service):
     (service.folder / "web").mkdir()
     location = Address.of_location(f"sqlite:///{service.folder}/web/")
     service.settings = replace(service.settings, dispatch={"core": location})
@@ -115,6 +115,7 @@ def test_newer_assembly_waits_between_the_check_and_the_record_of_an_older_one(s
 
 
 @pytest.mark.parametrize(("assembly", "place"), [(1, "events"), (2, "dispatch"), (2, "superseded")])
+@pytest.mark.usefixtures("empty_dispatch_target")
 def test_retry_does_not_report_success_for_content_that_is_gone(service, assembly, place):
     service.submit(build(service, 1, 3), "first")
     service.submit(build(service, assembly, 5), "second")
@@ -124,6 +125,7 @@ def test_retry_does_not_report_success_for_content_that_is_gone(service, assembl
     assert_overtaken(work(service, "first"))
 
 
+@pytest.mark.usefixtures("empty_dispatch_target")
 def test_late_dispatch_does_not_replace_that_of_a_newer_handover(service):
     service.submit(build(service, 1, 3), "first")
     service.submit(build(service, 1, 5), "second")
@@ -156,7 +158,6 @@ def test_late_handover_is_stopped_although_it_reaches_its_target_through_a_tunne
 def mounted(service, monkeypatch):
     """Returns a file that has the identity of the service's target, as another mount point or a clone would."""
     monkeypatch.setattr(order, "identity_of", lambda database: database.name)
-    service.settings = replace(service.settings, dispatch={})
     return samples.sqlite(service.folder / "web" / f"{samples.CORE}.db", genes=1)
 
 
@@ -226,7 +227,6 @@ def test_late_handover_of_an_earlier_release_leaves_the_newer_database_after_an_
 def test_staging_ends_with_the_last_submitted_of_the_handovers_that_succeeded(service, seed):
     """The jobs run in random order, as if no queue held them back."""
     chance = random.Random(seed)
-    service.settings = replace(service.settings, dispatch={})
     sources = {(assembly, genes): build(service, assembly, genes) for assembly in (1, 2) for genes in (3, 5)}
     submitted: dict[str, tuple[int, int]] = {}
 

@@ -15,6 +15,7 @@ from lockd.workflows.handover.workflow import KIND, place_of
 from lockd.workflows.jobs import Backlog, Jobs, State, WorkerPool
 from lockd.workflows.jobs.values import Level
 from lockd.workflows.settings import CommonSettings
+from tests.support.tiers import REPETITION
 from tests.workflows.handover import samples
 from tests.workflows.handover.samples import CORE
 from tests.workflows.handover.stepwise import restart, retry, work
@@ -88,8 +89,14 @@ def start(service):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_moved", [False, True])
-@pytest.mark.parametrize(("old", "new", "state"), CHANGES)
+@pytest.mark.parametrize(
+    ("old", "new", "state", "is_moved"),
+    [
+        *(pytest.param(*case.values, False, id=case.id) for case in CHANGES),
+        *(pytest.param(*case.values, True, id=f"{case.id}, moved") for case in CHANGES[:2]),
+        *(pytest.param(*case.values, True, id=f"{case.id}, moved", marks=REPETITION) for case in CHANGES[2:]),
+    ],
+)
 def test_queued_handover_uses_the_present_datachecks_of_a_lone_service(start, old, new, state, is_moved):
     web = start("web", old)
     web.submit()

@@ -220,7 +220,7 @@ THIRD_ATTEMPTS = [
 ]
 
 
-@pytest.mark.parametrize(("second", "way"), mostly_long(THIRD_ATTEMPTS, in_gate=2))
+@pytest.mark.parametrize(("second", "way"), mostly_long(THIRD_ATTEMPTS))
 def test_third_attempt_completes_what_two_attempts_have_left(release, undisturbed, second, way):
     first = release.start("bulk")
     assert release.work("after metadata") is State.FAILED
