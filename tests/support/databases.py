@@ -137,7 +137,7 @@ def _not_root(folder: str) -> list[str]:
     if os.getuid() != 0:
         return []
     nobody = pwd.getpwnam("nobody")
-    for path in (folder, *Path(folder).rglob("*")):
+    for path in (Path(folder), *Path(folder).rglob("*")):
         os.chown(path, nobody.pw_uid, nobody.pw_gid)
     return ["setpriv", f"--reuid={nobody.pw_uid}", f"--regid={nobody.pw_gid}", "--clear-groups"]
 

@@ -77,7 +77,7 @@ def test_schema_that_was_never_loaded_does_not_cause_a_loaded_database_to_be_dro
 
 def kill_at(site: Site, run: SmallRun, moment: int, *, counts_memory: bool = True) -> None:
     """Kills a run at this moment. A moment counts only if the steps, the files or the run's memory have changed."""
-    seen = set()
+    seen: set[object] = set()
 
     def kill() -> None:
         names = frozenset(site.folder.glob("*/*"))
