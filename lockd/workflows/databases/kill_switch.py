@@ -116,9 +116,11 @@ class KillSwitch:
         seconds = min(self._lease_remaining(), TIMEOUT_MAX_S) - MARGIN_S
         if seconds < 1:
             return False
-        self._deadline = time.monotonic() + seconds + MARGIN_S
+        deadline = time.monotonic() + seconds + MARGIN_S
+        self._deadline = max(self._deadline, deadline)  # Until the server replies, it may have either timeout.
         timeout = f"GREATEST(1, FLOOR({seconds:.3f} - GREATEST(0, {_NOW} - @previous)))"
         self._keeper.execute(f"SET SESSION wait_timeout = CAST({timeout} AS UNSIGNED), @previous = {_NOW}")
+        self._deadline = deadline
         return True
 
     def _kill(self) -> None:

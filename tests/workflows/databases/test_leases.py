@@ -6,12 +6,13 @@ import random
 import sqlite3
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import replace as changed
 from functools import partial
 from typing import cast
-from unittest.mock import MagicMock, patch
+from unittest.mock import MagicMock, Mock, patch
 
+import pymysql
 import pytest
 
 from lockd.workflows import databases
@@ -224,14 +225,17 @@ def test_no_statement_is_left_waiting_when_a_job_that_was_cut_off_raises(mariadb
     database = create(mariadb.with_name(new_name()), TABLES.format(1))
     is_shortened = threading.Event()
 
-    def note_the_short_timeout(request):
-        if b"FLOOR(1.000 " in request:
+    def note_the_short_timeout(switch, renew=kill_switch.KillSwitch._renew):
+        before = switch._deadline
+        is_renewed = renew(switch)
+        if switch._deadline < before:
             is_shortened.set()
+        return is_renewed
 
+    monkeypatch.setattr(kill_switch.KillSwitch, "_renew", note_the_short_timeout)
     with Proxy(mariadb.port) as proxy, reading(database):
         result = job.start(databases.drop, changed(database, port=proxy.port))
         eventually(lambda: waiting(database))
-        proxy.before_request = note_the_short_timeout
         job.pause()
         assert is_shortened.wait(TIMEOUT_S)  # Otherwise the server would wait for half a minute.
         with proxy.blocked():
@@ -240,6 +244,21 @@ def test_no_statement_is_left_waiting_when_a_job_that_was_cut_off_raises(mariadb
             assert isinstance(result.exception(TIMEOUT_S), TryAgain)
             until_nothing_waits(database)
     assert databases.tables(database) == ["gene"]
+
+
+@pytest.mark.parametrize(("is_lost", "waited"), [(False, 5), (True, kill_switch.TIMEOUT_MAX_S)])
+def test_job_that_is_cut_off_waits_for_the_last_timeout_that_the_server_has_confirmed(monkeypatch, is_lost, waited):
+    clock, connection = Mock(monotonic=lambda: 0.0), MagicMock()
+    monkeypatch.setattr(kill_switch, "time", clock)
+    monkeypatch.setattr(kill_switch.KillSwitch, "_keep", lambda _self: None)
+    monkeypatch.setattr(kill_switch.KillSwitch, "_id_of", lambda _self, _connection: 1)
+    switch = kill_switch.KillSwitch(connection, lambda **_options: connection, iter([600, 5]).__next__)
+    cut_off = pymysql.err.OperationalError()
+    connection.cursor().execute.side_effect = [cut_off if is_lost else 0, cut_off]
+    with suppress(pymysql.err.Error):
+        switch._renew()  # A break has shortened the lease.
+    switch.close()
+    clock.sleep.assert_called_once_with(waited)
 
 
 def test_statement_is_ended_if_someone_kills_the_connection_that_watches_it(mariadb, new_name, job):
