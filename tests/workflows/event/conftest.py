@@ -15,7 +15,7 @@ from lockd.workflows.jobs import Database, Jobs, WorkerPool
 from lockd.workflows.settings import CommonSettings, LockdSettings
 from lockd_client import LockdClient
 from tests.workflows.event.hives import Hive, write_lookups
-from tests.workflows.jobs.speed import prompt_workers, statements_compiled_once  # noqa: F401  # fixtures
+from tests.workflows.jobs.speed import prompt_workers, statements_compiled_once, tmp_path  # noqa: F401  # fixtures
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from lockd_client import LockdClient
 from tests.support import databases
 from tests.support.cluster import Cluster, running
 from tests.workflows.jobs.empty import empty_database
-from tests.workflows.jobs.speed import prompt_workers, statements_compiled_once  # noqa: F401  # fixtures
+from tests.workflows.jobs.speed import prompt_workers, statements_compiled_once, tmp_path  # noqa: F401  # fixtures
 
 
 @pytest.fixture(scope="session")

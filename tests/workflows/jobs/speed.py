@@ -1,11 +1,14 @@
 """Fixtures that take the waiting and the repeated work out of tests of the job engine."""
 
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 from sqlalchemy import Engine, create_engine
 
 from lockd.workflows.jobs import database, pool, retry
+from tests.support.databases import scratch_folder
 
 
 class CompiledStatements:
@@ -35,6 +38,13 @@ def statements_compiled_once(monkeypatch: pytest.MonkeyPatch) -> None:
         return engine
 
     monkeypatch.setattr(database, "create_engine", create)
+
+
+@pytest.fixture
+def tmp_path() -> Iterator[Path]:
+    """Yields a folder that is in memory if possible, since SQLite syncs each of a job's many commits."""
+    with scratch_folder("jobs-") as folder:
+        yield Path(folder).resolve()
 
 
 @pytest.fixture

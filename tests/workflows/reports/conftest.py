@@ -1,5 +1,7 @@
 """Fixtures for a job database, and for report senders that poll and retry quickly."""
 
+# ruff: noqa: F811  # Fixtures are imported, and then named as arguments.
+
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -7,6 +9,7 @@ import pytest
 
 from lockd.workflows.jobs import Database
 from lockd.workflows.reports import outbox, sender
+from tests.workflows.jobs.speed import statements_compiled_once, tmp_path  # noqa: F401  # fixtures
 
 
 @pytest.fixture
