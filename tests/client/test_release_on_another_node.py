@@ -28,7 +28,8 @@ def test_refusal_by_the_former_node_is_checked_again_if_the_release_has_moved_to
     bench.say(leader, Result(id=unlock.id, unlock=UnlockResponse(outcome=lockd_pb2.RELEASED, released=True)))
     bench.say(former, Result(id=lock.id, lock=LockResponse(outcome=lockd_pb2.HELD_BY_OTHER)))
 
-    assert operation.result is None
+    early_result = operation.result
+    assert early_result is None
     bench.pass_time(0)
     (again,) = bench.out(leader)
     bench.say(leader, Result(id=again.id, lock=GRANTED))
