@@ -1,5 +1,6 @@
 """Tests that a refusal is not trusted if the release before it had to be sent to another node."""
 
+from lockd_client._engine.operation import Answer
 from lockd_client._rpc import calls
 from lockd_client.proto import lockd_pb2
 from lockd_client.proto.lockd_pb2 import LockResponse, Result, UnlockResponse
@@ -33,4 +34,5 @@ def test_refusal_by_the_former_node_is_checked_again_if_the_release_has_moved_to
     bench.pass_time(0)
     (again,) = bench.out(leader)
     bench.say(leader, Result(id=again.id, lock=GRANTED))
+    assert isinstance(operation.result, Answer)
     assert operation.result.message.acquired
