@@ -116,12 +116,13 @@ def source_name(store: Address, database: Address) -> str:
     return Path(latest.source).stem if latest and latest.dropped is None else ""
 
 
-def other_assemblies(store: Address, target: Address, content: Address, release: int) -> list[str]:
+def other_assemblies(store: Address, target: Address, content: Address | None, release: int) -> list[str]:
     """Returns the databases that the target would supersede or be superseded by, depending on which came later.
 
-    The target's species are read from `content`. If that is gone, any species match. Raises Failed or TryAgain.
+    The target's species are read from `content`. If that is None or gone, any species match.
+    Raises Failed or TryAgain.
     """
-    species = set(_read(content, target.name)[0]) if exists(content) else set()
+    species = set(_read(content, target.name)[0]) if content and exists(content) else set()
     with writing(store) as connection:
         siblings = _siblings(connection, target, release)
     return [row.name for row, theirs in siblings if theirs <= species or species <= theirs]

@@ -6,7 +6,6 @@ from typing import NamedTuple
 from lockd.workflows.databases import Address, metadata
 from lockd.workflows.databases.connections import waiting_briefly
 from lockd.workflows.handover import order
-from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.settings import Settings
 from lockd.workflows.handover.spec import Plan
 from lockd.workflows.jobs import Job, Jobs, UnknownJob, marks
@@ -31,7 +30,7 @@ class Successor(NamedTuple):
 
 
 def successor_of(settings: Settings, jobs: Jobs, job: Job) -> Successor | None:
-    """Returns the newest successor of a handover, if one is known. This may connect to its databases."""
+    """Returns the newest successor of a handover, if one is known. This may read the metadata database."""
     if job.damage or job.ended is None:
         return None
     plan = Plan.of(settings, job.spec)
@@ -43,7 +42,7 @@ def successor_of(settings: Settings, jobs: Jobs, job: Job) -> Successor | None:
         if theirs.address == own.address:
             return Successor(id, has_same_source=theirs.source == own.source)
         if _may_share_queue(jobs, job, id, plan.target):
-            for name in _other_assemblies(settings, job, plan):
+            for name in _other_assemblies(settings, plan):
                 if theirs.address == order.Copied.between(plan.source, plan.target.with_name(name)).address:
                     return Successor(id, assembly=name)
     return None
@@ -58,10 +57,12 @@ def _may_share_queue(jobs: Jobs, job: Job, id: str, target: Address) -> bool:
     return bool(other.damage) or order.queue_of(Address.parse(other.spec["tgt_uri"])) == order.queue_of(target)
 
 
-def _other_assemblies(settings: Settings, job: Job, plan: Plan) -> list[str]:
-    """Returns the names of the databases that can supersede the target, or none if they cannot be read now."""
-    if plan.has_metadata and plan.target.name == plan.source.name:
-        content = plan.target if HandoverMemory.of(job.memory).is_loaded else plan.source
+def _other_assemblies(settings: Settings, plan: Plan) -> list[str]:
+    """Returns the names of the databases that can supersede the target, or none if that is not known now.
+
+    It opens neither the source nor the target, whose server may hang. So only a worker can judge a collection.
+    """
+    if plan.has_metadata and plan.target.name == plan.source.name and not plan.name.is_collection:
         with suppress(Failed, TryAgain), waiting_briefly():
-            return metadata.other_assemblies(settings.metadata_store, plan.target, content, plan.name.release)
+            return metadata.other_assemblies(settings.metadata_store, plan.target, None, plan.name.release)
     return []

@@ -191,6 +191,7 @@ def test_failed_handover_is_listed_without_its_uri_and_cannot_be_retried_once_it
     site.reaches(site.client.submit_handover(site.spec("danio_rerio_core_100_11")), State.SUCCEEDED)
     assert not site.request("GET", f"/v1/handovers/{token}").json()["cannotRetry"]
     site.reaches(site.client.submit_handover(site.spec(NEW)), State.SUCCEEDED)
+    (site.folder / f"{OLD}.db").write_text("A request must not open the source, whose server may hang.")
     assert f"has since handed over {NEW}" in site.request("GET", f"/v1/handovers/{token}").json()["cannotRetry"]
     with pytest.raises(Conflict, match=f"has since handed over {NEW}"):
         site.client.retry_handover(token)
