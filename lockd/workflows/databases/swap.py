@@ -69,8 +69,8 @@ def copy(
         sqlite_copy.copy(source, target, scratch(target, token), expected, heartbeat, options.threads)
     else:
         job = plan_mysql_copy(source, target, token, expected, options, heartbeat, schema)
-        checksums = job.fill()
-        job.verify(checksums)
+        job.fill()
+        job.verify()
 
 
 def verify_external(

@@ -16,7 +16,7 @@ from lockd.workflows.databases import Address, copy, fingerprint_of, replace, re
 from lockd.workflows.databases.connections import _MySQLConnection
 from lockd.workflows.databases.fingerprint import CopyDiffers, SourceChanged
 from lockd.workflows.databases.heartbeat import Activity, Progress
-from lockd.workflows.databases.mysql import checksums, late_indexes, ranges, tools
+from lockd.workflows.databases.mysql import late_indexes, ranges, tools
 from lockd.workflows.databases.mysql import rows as mysql_rows
 from lockd.workflows.databases.mysql.connection import copy_session, first_column, open_session
 from lockd.workflows.databases.mysql.schema import read_schema
@@ -80,7 +80,6 @@ INDEXES = {  # Each has the indexes and constraints of a table, and the names of
 def _small_tables_count_as_large(monkeypatch):
     monkeypatch.setattr(ranges, "RANGE_ROWS", RANGE_ROWS)
     monkeypatch.setattr(late_indexes, "ROWS_MIN", ROWS)
-    monkeypatch.setattr(checksums, "EARLY_BYTES_MIN", 0)
     monkeypatch.setattr(mysql_rows, "SMALL_ROWS", RANGE_ROWS)
 
 
@@ -410,10 +409,10 @@ def test_index_build_is_reported_and_ends_when_the_copy_is_stopped(source, targe
 
     with open_session(target.location) as reader, ThreadPoolExecutor() as pool:
 
-        def build_while_read(self, checksums):
+        def build_while_read(self, threads):
             reader("BEGIN")
             reader(f"SELECT * FROM {self._scratch.name}.gene")
-            return build(self, checksums)
+            return build(self, threads)
 
         monkeypatch.setattr(late_indexes.LateIndexes, "build", build_while_read)
         copying = pool.submit(copy, source, target, TOKEN, check=check, on_progress=shown.append, every=0)

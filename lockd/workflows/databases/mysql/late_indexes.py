@@ -21,7 +21,6 @@ from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import is_transient_code, quoted
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat
 from lockd.workflows.databases.mysql import replicas
-from lockd.workflows.databases.mysql.checksums import Checksums
 from lockd.workflows.databases.mysql.connection import Execute, labelling_errors, prepare_for_definitions, version_of
 from lockd.workflows.databases.mysql.indexes import ForeignKey, Index, counted_columns, foreign_keys_of, indexes_of
 from lockd.workflows.databases.mysql.parallel import counting, in_parallel
@@ -50,10 +49,6 @@ class LateIndexes:
         self._dropped: dict[str, list[Index]] = {}
         self._foreign_keys: dict[str, list[ForeignKey]] = {}
 
-    @property
-    def are_missing(self) -> bool:
-        return bool(self._dropped)
-
     def drop(self, tables: Sequence[Table]) -> None:
         """Drops those indexes of these empty tables that can be built later."""
         tables = [table for table in tables if _is_plain(table)]
@@ -71,11 +66,10 @@ class LateIndexes:
 
         in_parallel(self._scratch, drop, tables, 1, self._heartbeat)  # Changes of related tables could deadlock.
 
-    def build(self, checksums: Checksums) -> list[Table]:
+    def build(self, threads: int) -> list[Table]:
         """Builds the dropped indexes, and returns the tables for which there was no room, or a new replica.
 
-        Those tables are empty again, and have all their indexes. All others must have their rows already, because
-        spare threads take the checksums of those that are complete.
+        Those tables are empty again, and have all their indexes.
         """
         if not self._dropped:
             return []
@@ -91,9 +85,6 @@ class LateIndexes:
                     if is_built[table.name]:  # MySQL may still have the statistics of the table's first few rows.
                         execute(f"ANALYZE TABLE {quoted(table.name)}")
 
-        def is_final(table: Table) -> bool:
-            return table.name not in self._dropped or (is_built[table.name] and table.name not in self._foreign_keys)
-
         def complete(execute: Execute, table: Table) -> None:
             with labelling_errors(self._scratch, f"table {table.name}"):
                 keys = self._foreign_keys.get(table.name, [])
@@ -105,8 +96,9 @@ class LateIndexes:
         others = {name: table for name, table in self._schema.tables.items() if name not in self._foreign_keys}
         groups = replace(self._schema, tables=others).independent_groups(tables)
         progress = counting(Activity.INDEXES, tables)
-        checksums.alongside(build, groups, lambda: progress(len(is_built)), is_final=is_final)
-        in_parallel(self._scratch, complete, [table for table in tables if not is_final(table)], 1, self._heartbeat)
+        in_parallel(self._scratch, build, groups, threads, self._heartbeat, progress=lambda _: progress(len(is_built)))
+        unfinished = [table for table in tables if not is_built[table.name] or table.name in self._foreign_keys]
+        in_parallel(self._scratch, complete, unfinished, 1, self._heartbeat)
         return emptied
 
     def _drop(self, execute: Execute, table: Table, needed: set[str]) -> None:
