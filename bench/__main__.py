@@ -5,7 +5,7 @@ import sys
 
 BENCHMARKS = {
     "one-lock": "The latency of one lock, beside that of gRPC and of the disk.",
-    "compare": "Throughput and failover beside etcd and Redis. Rewrites docs/performance.md. About 8 minutes.",
+    "compare": "Throughput and failover beside etcd, ZooKeeper and Redis. Rewrites the manual. About 16 minutes.",
     "deployments": "Latency beside etcd, with simulated zones, regions and slow disks. About 5 minutes.",
     "regressions": "Throughput and failover beside an earlier commit. About 5 minutes.",
     "busy-threads": "What the renewal process costs programs that take locks or compute. About 5 minutes.",
