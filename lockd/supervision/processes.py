@@ -90,7 +90,7 @@ def in_session(session: int) -> list[Process]:
 
 
 def descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
-    """Returns the living descendants of this process, or none if there is no /proc.
+    """Returns the living descendants of this process, each after its parent, or none if there is no /proc.
 
     The processes in `except_groups` are skipped, together with their descendants.
     """
@@ -103,7 +103,7 @@ def descendants(*, except_groups: Set[int] = frozenset()) -> list[Process]:
         direct = [process for process in children.pop(parents.pop(), []) if process.group not in except_groups]
         parents += [process.pid for process in direct]
         found += [process for process in direct if process.state not in _DEAD]
-    return sorted(found, key=lambda process: process.pid)
+    return found
 
 
 def attached(processes: Sequence[Process], sessions: Set[int]) -> list[Process]:

@@ -1,5 +1,6 @@
 """Tests the scan of /proc with which a supervisor finds its command's processes."""
 
+import os
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -54,6 +55,14 @@ def test_scan_does_not_read_the_members_of_unrelated_sessions(start, monkeypatch
     assert not {leader, member} & found()
     assert call(str(leader)) in stat.call_args_list
     assert call(str(member)) not in stat.call_args_list
+
+
+def test_scan_lists_a_parent_before_its_child_although_process_ids_have_wrapped_around(monkeypatch):
+    """Messages name the first process, which should be a script rather than one of its short-lived commands."""
+    script = processes.Process(os.getpid() + 2, "sh", "S", parent=os.getpid(), group=1, session=1)
+    command = script._replace(pid=script.pid - 1, name="sleep", parent=script.pid)
+    monkeypatch.setattr(processes, "_scan_with_parents", lambda: [command, script])
+    assert processes.descendants() == [script, command]
 
 
 def test_scan_finds_a_process_whose_parent_exits_between_their_turns():
