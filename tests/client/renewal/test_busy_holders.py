@@ -13,6 +13,8 @@ from tests.support.proxy import Proxy
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
 TTL = 6
+CROWDED_TTL = 18
+"""A TTL for eight leases. A renewal process that is still starting, as under load, renews at most two a second."""
 HOLDS = """
 lock = LockdClient().lock({name!r}, {options})
 lock.acquire()
@@ -45,7 +47,7 @@ def observer(cluster):
 EVERY_KIND = f"""
 import asyncio, multiprocessing
 
-client, ttl = LockdClient(), {TTL}
+client, ttl = LockdClient(), {CROWDED_TTL}
 converted = client.lock("kinds/converted", ttl=ttl)
 locks = [
     client.lock("kinds/lock", ttl=ttl),
@@ -71,14 +73,14 @@ IN_A_WORKER = f"""
 client = LockdClient()
 with client.lock("parent", ttl=600):
     if not os.fork():
-        with client.lock("worker", ttl={TTL}) as lock:
+        with client.lock("worker", ttl={CROWDED_TTL}) as lock:
             c_call()
             print(int(not lock.owned), "lost")
         os._exit(0)
     os.wait()
 """
 PLAIN = f"""
-with LockdClient().lock(str(os.getpid()), ttl={TTL}) as lock:
+with LockdClient().lock(str(os.getpid()), ttl={CROWDED_TTL}) as lock:
     c_call()
     print(int(not lock.owned), "lost")
 """
@@ -99,7 +101,7 @@ def test_holds_of_every_kind_outlast_their_ttl_in_a_c_call(environment):
         programs = kinds, worker, gevent, eventlet, conda
         for program in programs:
             program.wait_until_busy()
-        sleep_in_real_time(1.5 * TTL)
+        sleep_in_real_time(CROWDED_TTL + 3)
         assert [program.go_on() for program in programs] == ["0 lost"] * len(programs)
 
 

@@ -536,7 +536,7 @@ def test_list_shortens_the_uris_in_a_message(events):
         route.fulfill(json={"jobs": [job | {"message": "mysql://ann@staging:3306/mus_core_1_1 is gone"}]})
 
     events.route("**/v1/jobs?*", serve_one_job)
-    expect(events.locator(".excerpt")).to_have_text("…/mus_core_1_1 is gone")
+    expect(events.locator(".excerpt")).to_have_text(["…/mus_core_1_1 is gone"])
 
 
 @PRESENTATION
