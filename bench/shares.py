@@ -1,7 +1,8 @@
 """Profiles the leader while tasks take and release locks, and reports its CPU time by package.
 
 It starts three nodes on free loopback ports. Time in C functions, such as protobuf and sockets, counts for the package
-that calls them. Profiling slows Python down more than C, so the shares are approximate.
+that calls them. The shares are approximate, because profiling slows Python down more than C, and the time of a
+thread that works without the GIL counts for the function that is running meanwhile.
 """
 
 import cProfile
@@ -31,7 +32,8 @@ def run_profiled_node(out: Path, arguments: list[str]) -> None:
 
     def toggle(_number: int, _frame: object) -> None:
         if not running:
-            running.append((cProfile.Profile(time.thread_time), time.process_time()))
+            # A profile sees the calls of all threads, so its clock must be one that they share.
+            running.append((cProfile.Profile(time.process_time), time.process_time()))
             running[0][0].enable()
             return
         profile, began = running.pop()
@@ -65,7 +67,7 @@ def shares(profile: cProfile.Profile, cpu_s: float) -> dict[str, float]:
         else:  # a C function
             for (caller, _, _), (_, _, called_s, _) in callers.items():
                 found[row_of(caller)] += called_s
-    found[REST] += max(0.0, cpu_s - sum(found.values()))  # The profile misses the loop and other threads.
+    found[REST] += max(0.0, cpu_s - sum(found.values()))  # The profile misses the time between its calls.
     return {part: seconds / cpu_s for part, seconds in found.items()}
 
 
