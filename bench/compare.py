@@ -6,7 +6,7 @@ background load affects them equally: ratios are comparable between runs, but ra
 
 processes  blocking clients with their defaults, a process each, also of ZooKeeper; about 12 minutes
 tasks      64 asyncio tasks in one process, and their CPU time; about 3 minutes
-kills      failover; about 1 minute
+kills      failover, also of ZooKeeper; about 2 minutes
 leader     a CPU profile of the leader
 million    1,000,000 locks; 12 minutes, and only on request
 
@@ -138,7 +138,8 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
                     services = [shared, each, LockdRedisPort(cluster), EtcdService(etcd), redis]
                     yield "tasks", uvloop.run(tasks(services, beside))
             if "kills" in parts:
-                yield "kills", longest_gaps(cluster, etcd, plan.kills)
+                with zookeeper.running_zookeeper(folder / "zookeeper-kills") as ensemble:
+                    yield "kills", longest_gaps(cluster, etcd, ensemble, plan.kills)
     if "leader" in parts:
         yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
     if "million" in parts:

@@ -1,4 +1,4 @@
-"""Measures how long no lock is granted after the leader is killed or frozen, for both lockd and etcd."""
+"""Measures how long no lock is granted after the leader is killed or frozen, for lockd, etcd and ZooKeeper."""
 
 import contextlib
 import itertools
@@ -8,11 +8,13 @@ from collections.abc import Callable
 from functools import partial
 
 import grpc
+from kazoo.exceptions import KazooException  # type: ignore[import-untyped]  # kazoo ships no types
 
 from bench.etcd import Etcd, blocking_etcd_client
 from bench.figures import rounded_range, table
 from bench.services import blocking_lockd_client
 from bench.workers import Hold
+from bench.zookeeper import ZooKeeper, kazoo_client
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
 
@@ -39,7 +41,7 @@ def _gap(take: Callable[[int], None], kill: Callable[[], object]) -> float:
         if len(taken) > SETTLED and taken[-1] > end:
             break
         assert time.monotonic() < taken[-1] + WITHIN_S, "nobody got a lock after the leader was killed"
-        with contextlib.suppress(LockdError, grpc.RpcError):
+        with contextlib.suppress(LockdError, grpc.RpcError, KazooException):
             take(number)
             taken.append(time.monotonic())
     return max(after - before for before, after in itertools.pairwise(taken))
@@ -93,10 +95,22 @@ def _of_etcd(etcd: Etcd, fault: signal.Signals) -> float:
     return gap
 
 
-def longest_gaps(cluster: Cluster, etcd: Etcd, times: int) -> str:
-    """Kills and freezes the two leaders in turn. A frozen one's connections stay open, as when its host loses power."""
+def _of_zookeeper(ensemble: ZooKeeper, fault: signal.Signals) -> float:
+    """Measures one gap of ZooKeeper. Its client, too, uses only the nodes that survive."""
+    leader = ensemble.wait_until_healthy()
+    with kazoo_client(*(node.port for node in ensemble.nodes if node is not leader)) as hold:
+        gap = _gap(partial(_take, hold), partial(leader.process.send_signal, fault))
+    leader.kill()
+    leader.start()
+    ensemble.wait_until_healthy()
+    return gap
+
+
+def longest_gaps(cluster: Cluster, etcd: Etcd, ensemble: ZooKeeper, times: int) -> str:
+    """Kills and freezes the leaders in turn. A frozen one's connections stay open, as when its host loses power."""
+    services = partial(gap_of_lockd, cluster), partial(_of_etcd, etcd), partial(_of_zookeeper, ensemble)
     rows = []
     for title, fault in FAULTS.items():
-        gaps = [(1000 * gap_of_lockd(cluster, fault), 1000 * _of_etcd(etcd, fault)) for _ in range(times)]
+        gaps = [[1000 * gap_of(fault) for gap_of in services] for _ in range(times)]
         rows.append([title, *map(rounded_range, zip(*gaps, strict=True))])
-    return table([f"ms without a lock, {times} times each", "lockd", "etcd"], rows)
+    return table([f"ms without a lock, {times} times each", "lockd", "etcd", "ZooKeeper"], rows)

@@ -1,6 +1,7 @@
 """Runs a three-node ZooKeeper ensemble from the operating system's package, whose callers use kazoo's Lock."""
 
 import asyncio
+import logging
 import socket
 import subprocess
 import time
@@ -27,10 +28,26 @@ WARM_UP_PAIRS = 10_000
 """The JVM compiles ZooKeeper's code only after a few thousand locks, and is markedly slower until then."""
 
 
-@dataclass(frozen=True)
 class Node:
-    port: int
-    pid: int
+    """A server whose settings and data are in `folder`. Creating it starts it."""
+
+    def __init__(self, folder: Path, port: int) -> None:
+        self.folder, self.port = folder, port
+        self.start()
+
+    def start(self) -> None:
+        with (self.folder / "log").open("ab") as log:
+            self.process = subprocess.Popen(
+                ["java", "-cp", JAR, "org.apache.zookeeper.server.quorum.QuorumPeerMain", self.folder / "zoo.cfg"],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=subprocess.STDOUT,
+                start_new_session=True,  # Ctrl-C in the terminal must reach only this program.
+            )
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
     def mode(self) -> str:
         """Returns "leader" or "follower", or an empty string while the node does not serve."""
@@ -44,9 +61,10 @@ class Node:
 
 
 @contextmanager
-def kazoo_client(port: int) -> Iterator[Hold]:
+def kazoo_client(*ports: int) -> Iterator[Hold]:
     """Opens a client with kazoo's defaults."""
-    client = KazooClient(f"{HOST}:{port}")
+    logging.getLogger("kazoo").setLevel(logging.ERROR)  # It warns of each attempt to reconnect during a failover.
+    client = KazooClient([f"{HOST}:{port}" for port in ports])
     client.start(CALL_S)
     try:
         yield lambda name: client.Lock(f"/{name}")
@@ -75,7 +93,17 @@ class ZooKeeper(Service):
             yield workers
 
     def pids(self) -> Mapping[str, int]:
-        return {f"{node.mode()} {node.port}": node.pid for node in self.nodes}
+        return {f"{node.mode()} {node.port}": node.process.pid for node in self.nodes}
+
+    def wait_until_healthy(self) -> Node:
+        """Waits until all nodes serve, and returns the leader."""
+
+        def leader() -> list[Node]:
+            modes = {node: node.mode() for node in self.nodes}
+            is_healthy = sorted(modes.values()) == ["follower", "follower", "leader"]
+            return [node for node, mode in modes.items() if is_healthy and mode == "leader"]
+
+        return eventually(leader, START_S)[0]
 
     async def warm_up(self, pairs: int) -> None:
         """Takes and releases at least this many locks."""
@@ -101,15 +129,8 @@ def running_zookeeper(folder: Path) -> Iterator[ZooKeeper]:
             (data / "myid").write_text(str(id))
             own = [f"dataDir={data}", f"clientPort={port}", f"clientPortAddress={HOST}"]
             (data / "zoo.cfg").write_text("\n".join([*common, *own, *members.values()]))
-            process = subprocess.Popen(
-                ["java", "-cp", JAR, "org.apache.zookeeper.server.quorum.QuorumPeerMain", data / "zoo.cfg"],
-                stdin=subprocess.DEVNULL,
-                stdout=stack.enter_context((data / "log").open("ab")),
-                stderr=subprocess.STDOUT,
-                start_new_session=True,  # Ctrl-C in the terminal must reach only this program.
-            )
-            stack.enter_context(process)
-            stack.callback(process.kill)
-            nodes.append(Node(port, process.pid))
-        eventually(lambda: all(node.mode() for node in nodes), START_S)
-        yield ZooKeeper(nodes)
+            nodes.append(node := Node(data, port))
+            stack.callback(node.kill)
+        ensemble = ZooKeeper(nodes)
+        ensemble.wait_until_healthy()
+        yield ensemble

@@ -133,8 +133,10 @@ def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_p
     text = page.read_text()
     assert "old" not in text
     table = rows(text)
-    assert table.keys() >= {"one caller", "one lock with 64 waiters", "leader killed", "leader frozen"}
+    assert table.keys() >= {"one caller", "one lock with 64 waiters"}
+    assert len(table["leader killed"]) == len(table["leader frozen"]) == 3
     assert table.keys() >= {"lockd, one client for all tasks", "lockd's Redis port"}
+    assert all(0 <= int(share.removesuffix(" %")) <= 100 for part in ("raft", "persistence") for share in table[part])
     assert list(state.iterdir()) == []
 
 
