@@ -15,6 +15,7 @@ from tests.client.programs import PATH
 from tests.packaging.clients.nodes import http_endpoint, running
 from tests.packaging.clients.programs import CLIENTS, OLDEST_PYTHON
 from tests.support.eventually import TIMEOUT_S
+from tests.support.processes import CHILDREN
 
 pytestmark = [pytest.mark.slow, pytest.mark.linux]
 
@@ -23,8 +24,10 @@ KINDS = {
     "full client": (sys.executable, "import lockd_client", "lockd_client.LockdClient()"),
     "single file": (OLDEST_PYTHON, "import lockd_http", "lockd_http.Client(os.environ['HTTP_ENDPOINT'], timeout=60)"),
 }
-HEAD = """
-import glob, multiprocessing, os, signal, sys, threading, time
+HEAD = (
+    CHILDREN
+    + """
+import multiprocessing, os, signal, sys, threading, time
 {imports}
 
 def take(_=None):
@@ -32,15 +35,13 @@ def take(_=None):
     client = {client}
     client.lock(os.urandom(8).hex()).acquire()
 
-def children():
-    return [int(pid) for path in glob.glob("/proc/self/task/*/children") for pid in open(path).read().split()]
-
 def wait_until(condition):
     while not condition():
         time.sleep(0.01)
 
 if __name__ == "__main__":
 """
+)
 
 
 @pytest.fixture(scope="module")

@@ -18,6 +18,7 @@ from tests.packaging.clients.nodes import FakeNode, http_endpoint, running
 from tests.packaging.clients.programs import CLIENTS, OLDEST_PYTHON, code_blocks
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
+from tests.support.processes import CHILDREN
 
 pytestmark = pytest.mark.slow
 
@@ -266,12 +267,12 @@ def test_exit_in_on_lost_fails_the_process_unless_it_closed_the_client(
 
 # ---- the renewal process
 
-BUSY = """
-import ctypes, glob, signal, sys, time
+BUSY = (
+    CHILDREN
+    + """
+import ctypes, signal, sys, time
 keep_gil = ctypes.PyDLL(None).sleep
 lockd_http.Hold._watch = lambda *_: None  # The program never renews, as if its threads were starved.
-def children():
-    return [int(pid) for path in glob.glob("/proc/self/task/*/children") for pid in open(path).read().split()]
 def wait_until(condition):
     while not condition():
         time.sleep(0.02)
@@ -286,6 +287,7 @@ def make_overdue(hold):
 def overdue(name, client=client):
     return make_overdue(client.acquire(name, ttl=600))
 """
+)
 
 
 def run_busy(code: str, *endpoints: str, python: Sequence[str] = BARE) -> None:
