@@ -4,6 +4,7 @@ from typing import Any
 
 from lockd_client import RequestId
 from lockd_client._config.settings import Settings
+from lockd_client._engine.cluster_survey import OLDEST_VERSION
 from lockd_client._engine.engine import Engine
 from lockd_client._engine.operation import Link, Operation, ignore_result
 from lockd_client._engine.placement import BUSY_CALLS
@@ -65,7 +66,7 @@ class Bench:
             "clock_ms": 1000,
             "node_id": 1,
             "leader_id": 1,
-            "machine_version": 13,
+            "machine_version": OLDEST_VERSION,
             "cluster_id": "c" * 16,
         }
         peers = [lockd_pb2.Peer(address=each, connected=True) for each in self.engine.links.picker.endpoints]

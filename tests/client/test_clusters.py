@@ -18,6 +18,7 @@ from lockd_client import (
     Unavailable,
     Unsupported,
 )
+from lockd_client._engine.cluster_survey import OLDEST_VERSION
 from lockd_client._engine.clusters import LONG_WAIT_S, RECHECK_MAX_S, SHORT_WAIT_S
 from lockd_client._engine.leases import Lease
 from lockd_client._engine.links import Log, UnaryCall
@@ -36,7 +37,7 @@ DOWN, SILENT = "down", "silent"
 def node(cluster_id: str, *, up: str = "", down: str = "", **fields: Any) -> pb.StatusResponse:
     """Return a node's status. `up` and `down` are its peers, as letters that stand for endpoints."""
     peers = [pb.Peer(address=f"{each}:1", connected=each in up) for each in up + down]
-    usual = {"node_id": 1, "leader_id": 1, "clock_ms": 1000, "machine_version": 13}
+    usual = {"node_id": 1, "leader_id": 1, "clock_ms": 1000, "machine_version": OLDEST_VERSION}
     merged: dict[str, Any] = usual | fields
     return pb.StatusResponse(cluster_id=cluster_id, peers=peers, **merged)
 

@@ -8,6 +8,7 @@ import grpc
 import pytest
 
 from lockd_client import ClientClosed, LockLost, SessionLost
+from lockd_client._engine.cluster_survey import OLDEST_VERSION
 from lockd_client._engine.links import Log
 from lockd_client._rpc.retry import Failure
 from lockd_client.clock import now
@@ -16,7 +17,7 @@ from tests.client.holds.steps import NOT_HELD, TTL, Driver, grant, play
 
 STEP_S = 0.125
 RISK = "Another holder may have changed the protected resource since then."
-NODE: dict[str, Any] = {"node_id": 1, "machine_version": 13, "cluster_id": "c" * 16}
+NODE: dict[str, Any] = {"node_id": 1, "machine_version": OLDEST_VERSION, "cluster_id": "c" * 16}
 LEADER = lockd_pb2.StatusResponse(**NODE, leader_id=1, peers=[lockd_pb2.Peer(address="b:1", connected=True)])
 
 
