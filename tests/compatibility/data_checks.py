@@ -225,3 +225,18 @@ def interventions_stay_in_force(wire: Wire, found: dict[str, Any]) -> None:
         assert wire.ask("ResumeJob", name=name).resumed
         assert starts(name, "after")
     assert not starts("admin/cron", "skipped")
+
+
+def declarations_stay_known(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that stored jobs keep the schedules that were declared for them, if the release had declarations."""
+    if not (tokens := found.get("declarations")):
+        return
+    edited, new, paused = wire.ask("ListPeriodicJobs", prefix="declared/").jobs
+    assert edited.schedule == rich.EDITED_SCHEDULE
+    assert edited.last_success.schedule == rich.SCHEDULE
+    assert new.schedule == rich.SCHEDULE
+    assert new.last_attempt.state == pb.RUN_NOT_YET_RUN
+    assert new.due_unix_ms == rich.DUE_UNIX_MS
+    assert paused.paused
+    assert wire.ask("Unlock", token=tokens["during_pause"], succeeded=True).run.succeeded
+    assert _start_run(wire, "declared/undone", "k").acquired

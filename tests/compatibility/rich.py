@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from lockd.machine.versions import CLAIMS, HOLDERS, INTERVENTIONS, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import CLAIMS, DECLARATIONS, HOLDERS, INTERVENTIONS, RUNS, SCHEDULES, STOPS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.wire import CALL_S, Wire, knows, plain
 from tests.support.eventually import eventually
@@ -26,6 +26,7 @@ FREE = "never locked"
 DONE_KEY = "sha256:9f86 für 東京"
 SCHEDULE = "30 2 * * 1-5"
 DUE_UNIX_MS = 4_102_444_800_000
+EDITED_SCHEDULE = "0 4 1 * *"
 ALLOWANCE_MS = 3_600_000
 PAUSED_JOBS: dict[str, dict[str, Any]] = {
     "admin/cron": {"schedule": SCHEDULE, "due_in_ms": DAY_MS, "due_unix_ms": DUE_UNIX_MS},
@@ -132,6 +133,8 @@ def fill(wire: Wire) -> dict[str, Any]:
         features["failures"] = _fill_failures(filling)
     if version >= INTERVENTIONS:
         features["interventions"] = _fill_interventions(filling)
+    if version >= DECLARATIONS:
+        features["declarations"] = _fill_declarations(filling)
     return features | {
         "open_sessions": [first, second],
         "repeated": [
@@ -311,6 +314,29 @@ def _fill_interventions(filling: Filling) -> dict[str, int]:
         assert start(name, "skipped", **timing).outcome == pb.ATTEMPTS_EXHAUSTED
     assert filling.ask("ResumeJob", name="admin/resumed", owner="bob").resumed
     return {"stopping": int(stopping)}
+
+
+def _fill_declarations(filling: Filling) -> dict[str, int]:
+    """Creates the state of machine version 14, and returns the token of a run that has ignored a pause."""
+    wire = filling.wire
+    due: dict[str, Any] = {"due_in_ms": DAY_MS, "due_unix_ms": DUE_UNIX_MS}
+    by: dict[str, Any] = {"reason": "a migration", "owner": "bob"}
+
+    def start(name: str, key: str, **fields: Any) -> int:
+        answer = wire.ask("Lock", name=name, mode=pb.ONCE, key=key, ttl_ms=HOURS_MS, schedule=SCHEDULE, **due, **fields)
+        assert answer.acquired, answer
+        return int(answer.token)
+
+    assert wire.ask("Unlock", token=start("declared/edited", "before"), succeeded=True).released
+    schedules = {"declared/new": SCHEDULE, "declared/paused": SCHEDULE, "declared/edited": EDITED_SCHEDULE}
+    jobs = [pb.JobDeclaration(name=name, schedule=each, gap_ms=DAY_MS, **due) for name, each in schedules.items()]
+    assert not wire.ask("DeclareJobs", jobs=jobs).refused
+    assert filling.ask("PauseJob", name="declared/paused", duration_ms=30 * DAY_MS, **by).paused
+
+    assert wire.ask("Unlock", token=wire.ask("Lock", name="declared/undone", mode=pb.ONCE, key="k").token).released
+    assert filling.ask("CancelRun", name="declared/undone", key="k", **by).cancelled
+    assert filling.ask("ForgetRun", name="declared/undone", key="k").forgotten
+    return {"during_pause": start("declared/paused", "by hand", ignore_pause=True)}
 
 
 def _hash(secret: str) -> bytes:

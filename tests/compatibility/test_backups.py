@@ -8,6 +8,7 @@ from tests.cli.command import run
 from tests.compatibility import rich
 from tests.compatibility.data import BACKUPS, cluster_for, read_listing, wire_to
 from tests.compatibility.data_checks import (
+    declarations_stay_known,
     failures_stay_final,
     gives_a_valid_backup,
     holds_stay_in_use,
@@ -56,6 +57,7 @@ def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path)
             schedules_go_on(wire, found)
             failures_stay_final(wire, found)
             interventions_stay_in_force(wire, found)
+            declarations_stay_known(wire, found)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
             if "modes" in found:  # This access token is the ticket's heir.

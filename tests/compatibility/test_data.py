@@ -11,6 +11,7 @@ from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility import rich, rules
 from tests.compatibility.data import BACKUPS, KINDS, Kept, cluster_for, histories, read_listing, wire_to
 from tests.compatibility.data_checks import (
+    declarations_stay_known,
     failures_stay_final,
     gives_a_valid_backup,
     holds_stay_in_use,
@@ -61,6 +62,7 @@ def test_data_directories_from_a_release_open_with_all_their_state(commit: str, 
             schedules_go_on(wire, found)
             failures_stay_final(wire, found)
             interventions_stay_in_force(wire, found)
+            declarations_stay_known(wire, found)
             ids_are_not_used_again(wire, found)
         if "tokens" in found["state"]:
             with wire_to(cluster, leader, rich.SECRET) as wire:
@@ -92,7 +94,8 @@ def test_recordings_of_the_newest_release_contain_every_optional_kind_of_state()
     """The checks skip the state that a recording lacks, so they would pass if it had been left out by mistake."""
     backup = read_listing(BACKUPS / f"{NEWEST}.json.xz")
     for found in (backup, *(Kept(NEWEST, kind).found() for kind in KINDS)):
-        assert found.keys() >= {"modes", "in_use", "runs", "stops", "schedules", "failures", "interventions"}
+        assert found.keys() >= {"modes", "in_use", "runs", "stops", "schedules", "failures"}
+        assert found.keys() >= {"interventions", "declarations"}
         assert all(found["state"][listing] for listing in ("sizes", "quotas", "runs", "jobs"))
         assert any(run.get("held") for run in found["state"]["runs"])
 

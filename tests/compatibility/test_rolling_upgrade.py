@@ -14,6 +14,7 @@ from tests.cli.command import run
 from tests.compatibility import rich
 from tests.compatibility.data import cluster_for, wire_to
 from tests.compatibility.data_checks import (
+    declarations_stay_known,
     failures_stay_final,
     holds_stay_in_use,
     interventions_stay_in_force,
@@ -104,6 +105,7 @@ def test_rolling_upgrade_and_downgrade_keep_locks_and_request_records(tmp_path: 
             schedules_go_on(wire, found)
             failures_stay_final(wire, found)
             interventions_stay_in_force(wire, found)
+            declarations_stay_known(wire, found)
 
 
 @pytest.mark.long("restarts five nodes of the previous release twice")

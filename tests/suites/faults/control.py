@@ -28,7 +28,7 @@ MEMBERS_MIN, MEMBERS_MAX = 3, 5
 
 DOWN_MAX_S = 3.0
 
-PREVIOUS, PREVIOUS_VERSION = NEWEST, 13
+PREVIOUS, PREVIOUS_VERSION = NEWEST, 14
 """The last release and its machine version. While that version is held, a node can be rolled back."""
 
 

@@ -10,7 +10,7 @@ from tests.suites.upgrade_and_recovery.holders import TTL_S
 from tests.suites.upgrade_and_recovery.hosts import Hosts
 from tests.support.eventually import eventually
 
-OLD_VERSION = 13
+OLD_VERSION = 14
 """The machine version of the previous release."""
 
 SECRET, NEXT_SECRET, RETIRED_SECRET = "pki/peer.secret", "pki/next.secret", "retired.secret"
