@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from lockd_client import LockdClient
 
-__version__ = "0.21.0"
+__version__ = "0.22.0"
 
 __all__ = ["LockdClient", "__version__"]
 

@@ -5,7 +5,7 @@
 
   <groupId>lockd</groupId>
   <artifactId>lockd-client</artifactId>
-  <version>0.21.0</version>
+  <version>0.22.0</version>
   <description>A client for lockd, a Raft-replicated lock service</description>
   <licenses>
     <license>

@@ -2,7 +2,7 @@
 
 Gem::Specification.new do |spec|
   spec.name = 'lockd-client'
-  spec.version = '0.21.0'
+  spec.version = '0.22.0'
   spec.summary = 'A client for lockd, a Raft-replicated lock service'
   spec.authors = ['The lockd authors']
   spec.license = 'Apache-2.0'

@@ -2,7 +2,7 @@
 
 import mmap
 
-RELEASE = "0.21.0"
+RELEASE = "0.22.0"
 """A renewal process serves only a program of its own release, because an upgrade in place can change the table."""
 SLOTS = 1 << 17
 _FIELDS = 3
