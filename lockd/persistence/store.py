@@ -43,6 +43,8 @@ class Store(ABC):
 
     will_reopen = False
     """Whether the next write will also try to reopen the database, which takes as long as several writes."""
+    is_slow = False
+    """Whether even a small write must leave the event loop free. The store's user sets this."""
 
     @abstractmethod
     def get(self, key: bytes) -> bytes | None:
@@ -56,8 +58,8 @@ class Store(ABC):
     async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         """Applies a batch atomically, and returns once it is on disk. A value of None deletes its key.
 
-        An empty batch writes nothing. Await one write before starting the next. For a large batch, the blocking part
-        runs through the store's `offload`, if it has one. Cancelling such a write does not stop it.
+        An empty batch writes nothing. Await one write before starting the next. For a large batch, or if the store
+        `is_slow`, the blocking part runs through its `offload`, if it has one. Cancelling does not stop such a write.
 
         After ValueError (for an invalid key) or StoreClosed, nothing was written. After StoreFailed or StoreCorrupt,
         the batch may or may not be present at the next open, and the store refuses all later writes.

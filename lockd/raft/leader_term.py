@@ -10,6 +10,9 @@ IDLE_ENTRY_MS = 400
 If the leader dies, the cluster's clock loses up to this much time, and leases end that much later.
 """
 
+IDLE_ROUNDS = 5
+"""In a slow cluster, such entries are this many replication rounds apart instead, so that calls seldom wait for one."""
+
 UNUSED_ENTRY_MS = 5_000
 """Without any lease, the leader appends an entry this often, so that the history can tell idleness from an outage."""
 
@@ -43,16 +46,20 @@ class LeaderTerm:
         return int(self._reading_ms)
 
 
-def needs_clock_entry(state: State, stamp_ms: int, term_began_ms: int) -> bool:
-    """Returns whether an entry is needed only to advance the cluster's clock, for example to expire a lease."""
-    if stamp_ms - state.scalars.clock_ms < IDLE_ENTRY_MS and not state.may_expire_before(stamp_ms):
+def needs_clock_entry(state: State, stamp_ms: int, term_began_ms: int, round_s: float = 0.0) -> bool:
+    """Returns whether an entry is needed only to advance the cluster's clock, for example to expire a lease.
+
+    `round_s` is the time that an entry has lately needed to be committed.
+    """
+    idle_ms = max(IDLE_ENTRY_MS, 1000 * IDLE_ROUNDS * round_s)
+    if stamp_ms - state.scalars.clock_ms < idle_ms and not state.may_expire_before(stamp_ms):
         return False
     if 0 < state.scalars.clock_ms == term_began_ms < stamp_ms:
         return True  # The history learns of an outage from the first entry after it.
     record_end = state.next_record_expiry_ms()
-    if record_end is not None and stamp_ms > record_end + IDLE_ENTRY_MS:
+    if record_end is not None and stamp_ms > record_end + idle_ms:
         return True
     next_deadline = state.next_deadline_ms()
     if next_deadline is None:
-        return stamp_ms - state.scalars.clock_ms >= UNUSED_ENTRY_MS
-    return stamp_ms > next_deadline or stamp_ms - state.scalars.clock_ms >= IDLE_ENTRY_MS
+        return stamp_ms - state.scalars.clock_ms >= max(UNUSED_ENTRY_MS, idle_ms)
+    return stamp_ms > next_deadline or stamp_ms - state.scalars.clock_ms >= idle_ms

@@ -44,6 +44,8 @@ class Pipeline:
         self.entries: deque[InFlight] = deque()
         self._rounds_s: deque[float] = deque(maxlen=ROUNDS_KEPT)
         """The times from appending to applying of the latest entries."""
+        self.round_s = 0.0
+        """The shorter of the last two rounds, so that a single stall does not count."""
         self._syncs_s: deque[float] = deque([0.0], maxlen=SYNCS_KEPT)
         """The durations of the leader's latest syncs."""
 
@@ -60,7 +62,9 @@ class Pipeline:
         if not self.entries or self.entries[0].log_index != index:
             return None
         oldest = self.entries.popleft()
-        self._rounds_s.append(now - oldest.appended_at)
+        rounds_s, took_s = self._rounds_s, now - oldest.appended_at
+        self.round_s = rounds_s[-1] if rounds_s and rounds_s[-1] < took_s else took_s
+        rounds_s.append(took_s)
         return oldest.entry if oldest.data == data else None
 
     @property

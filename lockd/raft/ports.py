@@ -21,6 +21,8 @@ class Store(Protocol):
 
     will_reopen: bool
     """Whether the next write will also try to reopen the database, which takes as long as several writes."""
+    is_slow: bool
+    """Whether even a small write must leave the event loop free. The replica sets this."""
 
     def get(self, key: bytes) -> bytes | None:
         """Returns the value of a key, or None. Any thread may call this."""

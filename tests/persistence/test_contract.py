@@ -230,6 +230,21 @@ def test_store_offloads_only_large_writes_from_the_event_loop(tmp_path: Path):
     store.close()
 
 
+def test_slow_store_offloads_small_writes_too(tmp_path: Path):
+    offloaded: list[Callable[[], object]] = []
+
+    def offload(blocking: Callable[[], object]) -> Awaitable[object]:
+        offloaded.append(blocking)
+        return asyncio.to_thread(blocking)
+
+    store = open_store(tmp_path, node_id=1, offload=offload)
+    store.is_slow = True
+    write(store, {b"a": b"1"})
+    assert len(offloaded) == 1
+    assert store.get(b"a") == b"1"
+    store.close()
+
+
 def test_store_reopens_with_all_records_after_concurrent_writes(tmp_path: Path):
     """Concurrent writes may happen in any order, but their numbers have no gap, so the store opens again."""
     with ThreadPoolExecutor(4) as pool:

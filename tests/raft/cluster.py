@@ -41,7 +41,7 @@ class Disk:
         self.snapshot_files = MemorySnapshots()
         self.batches: list[dict[bytes, bytes | None]] = []
         self.held = False
-        self.will_reopen = False
+        self.will_reopen = self.is_slow = False
         self.write_s = WRITE_S
 
     def get(self, key: bytes) -> bytes | None:

@@ -29,9 +29,13 @@ class PreVote:
         self._journal = journal
         self._timing = timing
         self._round = 0
+        self._first_round = 0
+        """The round since which this node has been asking without interruption."""
         self._grants = set[int]()
         self._requests: dict[int, _Request] = {}
         self._leader_heard_at = float("-inf")
+        self.waits_until = float("-inf")
+        """Until this time, the node neither starts a round nor grants a request."""
         self.is_running = False
         """Whether this node is waiting for answers to its own pre-vote."""
 
@@ -42,13 +46,16 @@ class PreVote:
     def start(self) -> RequestPreVote:
         """Begins a new round, and returns the request that goes to every other voter."""
         self._round += 1
+        if not self.is_running:
+            self._first_round = self._round
         self._grants.clear()
         self.is_running = True
         term, index = self._log_end
         return RequestPreVote(self._round, last_index=index, last_term=term)
 
     def note_grant(self, peer: int, message: PreVoteGrant) -> None:
-        if message.round == self._round:
+        """Counts a grant for the current round, even if it answers an earlier one, as it does over a slow link."""
+        if self._first_round <= message.round <= self._round:
             self._grants.add(peer)
 
     def is_won(self, others: Collection[int]) -> bool:
@@ -74,7 +81,7 @@ class PreVote:
         learn that the leader is dead. If two nodes ask at once, the one with the shorter log or the higher ID gives up
         its own round, so that they do not split the real vote.
         """
-        if not self._requests or now - self._leader_heard_at < self._timing.election_min:
+        if not self._requests or now < self.waits_until or now - self._leader_heard_at < self._timing.election_min:
             return
         requests, self._requests = self._requests, {}
         for peer, request in sorted(requests.items()):

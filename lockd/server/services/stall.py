@@ -5,7 +5,7 @@ from lockd.serving.errors import Reason, Refused
 from lockd_client.proto import lockd_pb2 as pb
 
 STALLED_S = 2.0
-"""A node has stalled when a write has taken this long, or when it has been without a leader for this long."""
+"""A node has stalled when a write is overdue by this much, or when it has been without a leader for this long."""
 
 
 def staleness_of(replica: ReplicaApi) -> pb.Staleness:
@@ -16,7 +16,7 @@ def stall_of(replica: ReplicaApi) -> Refused | None:
     """Returns an error if other nodes may be applying entries that this node does not see, and otherwise None."""
     if not replica.others:
         return None
-    if replica.writing_s > STALLED_S:
+    if replica.write_overdue_s > STALLED_S:
         return Refused(Reason.NO_ANSWER, "a disk write on this node has stalled; watch on another node")
     if not replica.reaches_leader and replica.news_age_ms > 1000 * STALLED_S:
         return Refused(Reason.NO_LEADER, "this node cannot reach a leader; watch on another node")

@@ -16,6 +16,9 @@ CATCH_UP_S, TAKE_OVER_S = 5.0, 1.0
 second period, the leader appends nothing while the transferee has the whole log.
 """
 
+TAKE_OVER_ROUNDS = 5
+"""The election also gets this many replication rounds, which matter if the disks or the links are slow."""
+
 LAG_MAX = 256
 """The transfer starts once the transferee is fewer than this many log entries behind."""
 
@@ -68,9 +71,10 @@ class OperatorService:
 
         if not transferees & replica.status().connected or not await _wait_until(is_ready, CATCH_UP_S):
             raise Refused(Reason.BUSY, f"node {who} is down or lags behind; node {replica.me} remains the leader")
+        limit_s = TAKE_OVER_S + TAKE_OVER_ROUNDS * replica.round_s
         replica.transfer_leadership(transferees, by_operator=True)
         try:
-            is_done = await _wait_until(lambda: not replica.is_leader and replica.reaches_leader, TAKE_OVER_S)
+            is_done = await _wait_until(lambda: not replica.is_leader and replica.reaches_leader, limit_s)
         finally:
             replica.transfer_leadership(frozenset())
         if not is_done:
