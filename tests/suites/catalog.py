@@ -54,6 +54,13 @@ SUITES = [
         "--first",
     ),
     Suite(
+        "simulated-slowness",
+        "280 simulated clusters keep serving while their disks or links are slow.",
+        10,
+        (f"{SIMULATION}.slowness --seeds 140 --nodes 3", f"{SIMULATION}.slowness --seeds 140 --nodes 5"),
+        "--first",
+    ),
+    Suite(
         "simulated-operations",
         "500 simulated clusters survive restores, membership changes and lost disks.",
         9,
@@ -64,7 +71,9 @@ SUITES = [
         "mutants",
         "The simulator notices each defence that is disabled.",
         12,
-        tuple(f"{SIMULATION}.{part} --hunt --seeds 1000" for part in ("run", "members", "damage", "sequences")),
+        tuple(
+            f"{SIMULATION}.{part} --hunt --seeds 1000" for part in ("run", "members", "damage", "sequences", "slowness")
+        ),
     ),
     Suite(
         "linearizability",

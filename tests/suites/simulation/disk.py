@@ -20,8 +20,10 @@ class Disk:
         self.just_lost: dict[bytes, bytes] = {}
         """The records that stopped counting at `forgotten_at`. Answers that depend on them may still be in transit."""
         self.forgotten_at = float("-inf")
-        self.will_reopen = False
+        self.will_reopen = self.is_slow = False
         self.slowness = 1.0
+        self.sync_s = 0.0
+        """About how much longer each write takes. Unless the store `is_slow`, that blocks the whole process."""
         self.deadly = 0.0
         """The probability that the process dies just before or just after a batch is written."""
         self.on_death: Callable[[], None] = lambda: None
@@ -42,6 +44,11 @@ class Disk:
 
     async def write(self, batch: Mapping[bytes, bytes | None]) -> None:
         """Writes a batch after a delay. A crash in the first half of the delay loses the whole batch."""
+        if self.sync_s:
+            sync_s = self.sync_s * self._rng.uniform(0.9, 1.1)
+            if not self.is_slow:
+                self._world.current.pause(sync_s)
+            await asyncio.sleep(sync_s)
         await asyncio.sleep(self._delay())
         await self._may_die()
         self.land(batch)

@@ -45,7 +45,8 @@ class Network:
         self.distance_s = 0.0
         """The time that every message between two nodes takes in addition."""
         self.is_steady = False
-        """Whether all messages take equally long. Otherwise frames overtake others, which the nodes then drop."""
+        """Whether messages keep their order. Otherwise frames overtake others, which the nodes then drop."""
+        self._arrivals: dict[tuple[str, str], float] = {}
         self.calls: dict[Call, None] = {}
         """The open gRPC calls of Python clients, oldest first."""
         self._connections = 0
@@ -68,7 +69,10 @@ class Network:
         is_late_kind = bool(self.late_kind and data) and kind_of(data) == self.late_kind
         for _ in range(2 if self._rng.random() < self.repeats else 1):
             if self.passes(source, target):
-                self._world.later(self.delay(is_late_kind=is_late_kind) + (self.distance_s if data else 0.0), deliver)
+                arrival = self.now + self.delay(is_late_kind=is_late_kind) + (self.distance_s if data else 0.0)
+                if self.is_steady:
+                    arrival = self._arrivals[source, target] = max(arrival, self._arrivals.get((source, target), 0.0))
+                self._world.at(arrival, None, deliver)
 
     def next_connection(self) -> int:
         self._connections += 1

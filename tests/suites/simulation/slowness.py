@@ -1,0 +1,239 @@
+"""Simulates slow disks and links that begin and end suddenly: `python -m tests.suites.simulation.slowness`.
+
+Most seeds have no other fault but the loss of the leader, and check progress as well as safety. The rest mix the
+slowness with all faults of run.py.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from statistics import median
+from typing import Any
+
+from lockd.machine.commands import Barrier, Batch, CallId
+from lockd.raft import codec
+from lockd.raft.errors import RaftError
+from lockd.raft.journal import NO_OP
+from lockd_client import LockdError
+from tests.suites.simulation.mutants_of_slowness import SLOWNESS
+from tests.suites.simulation.node import SimNode
+from tests.suites.simulation.python_client import PythonProcess
+from tests.suites.simulation.referee import Violation
+from tests.suites.simulation.run import Result, Simulation, mutated, program, run_simulation
+
+CASES = (("disks", 1), ("followers", 1), ("links", 1), ("disks", 2), ("followers", 2), ("links", 2), ("disks", 3))
+"""What becomes slow, and how many seconds a sync or a round trip then takes."""
+
+ENDINGS = ("recovery", "killed leader", "frozen leader", "hung disk", "stall")
+WITH_OTHER_FAULTS = 4
+"""One of this many seeds has the faults of run.py too."""
+
+TTL_S = TIMEOUT_S = 30
+STALL_S = 5.0
+IDLE_SHARE_MAX = 0.4
+"""An idle cluster may spend this share of its time on committing entries."""
+
+
+class Program(PythonProcess):
+    """A program that has the default TTL and timeout, and must never fail."""
+
+    def __init__(self, simulation: Simulation, name: str) -> None:
+        super().__init__(simulation.world, simulation.network, simulation.referee, name)
+
+    def _timeout(self) -> float:
+        return TIMEOUT_S
+
+
+class Job(Program):
+    """Holds one lock until it is told to stop."""
+
+    async def _program(self) -> None:
+        async with self._client.lock(self.name, TTL_S) as lock:
+            while not self.stopping:
+                if not lock.owned:
+                    raise Violation("the job has lost its lock")
+                await asyncio.sleep(0.5)
+
+
+class Command(Program):
+    """Connects, takes a lock and releases it."""
+
+    async def _program(self) -> None:
+        try:
+            async with self._client.lock(self.name, TTL_S):
+                self._referee.counts["commands"] += 1
+        except LockdError as error:
+            raise Violation(f"{self.name} has failed: {error}") from error
+        await self._client.close()
+
+
+class SlowSimulation(Simulation):
+    """Has disks and links that can be slowed down, and the random faults of its base class."""
+
+    def __init__(self, seed: int, nodes: int = 3) -> None:
+        super().__init__(seed, nodes)
+        self.fault_mix = replace(self.fault_mix, faults=(*self.fault_mix.faults, "change_speed", "change_speed"))
+
+    def slow_down(self, what: str, seconds: float) -> None:
+        leader = self._leader()
+        self.network.distance_s = seconds / 2 if what == "links" else 0.0
+        for node in self.nodes:
+            node.disk.sync_s = seconds if what == "disks" or (what == "followers" and node is not leader) else 0.0
+
+    def _change_speed(self) -> None:
+        self.slow_down(*self.rng.choice((*CASES, *[("nothing", 0)] * 3)))
+
+    def clear_faults(self) -> None:
+        super().clear_faults()
+        self.slow_down("nothing", 0)
+
+
+class ProgressSimulation(SlowSimulation):
+    """Slows a cluster down while a job holds a lock, and checks that it goes on serving at the speed that it can."""
+
+    settle_s = 2.0
+
+    def __init__(self, seed: int, nodes: int = 3) -> None:
+        super().__init__(seed, nodes)
+        self._what, self._round_s = CASES[seed % len(CASES)]
+        self._ending = ENDINGS[seed % len(ENDINGS)]
+        self.fault_mix = replace(self.fault_mix, priority_max=0, always_pipelines=False)
+        self.network.is_steady = True
+        for node in self.nodes:
+            node.settings = replace(node.settings, checkpoint_gap_s=10.0, compact_entries=10_000)
+
+    def run(self) -> Counter[str]:
+        self.clear_faults()
+        self._wait(3.0)
+        job = Job(self, "job")
+        self._wait(self.rng.uniform(2.0, 12.0))
+        leader = self._leader()
+        assert leader is not None
+        term = leader.replica.engine.term
+
+        self.slow_down(self._what, self._round_s)
+        self._run_command()
+        for node in self.nodes:
+            self._time_call(node)
+        self._check_idle(leader)
+        self._check_calls(leader)
+        if self._ending == "stall":
+            self._stall_disks()
+        if self._leader() is not leader or leader.replica.engine.term != term:
+            raise Violation(f"the leader has changed under {self._what}:{self._round_s}")
+        if self._ending not in ("recovery", "stall"):
+            self._replace(leader)
+
+        self.clear_faults()
+        self._wait(5 * self._round_s)
+        if (took_s := self._run_command()) > 3.0:
+            raise Violation(f"a command takes {took_s:.1f} s after the recovery")
+        job.stopping = True
+        self._await_clients([job])
+        return self.referee.counts
+
+    def _wait(self, seconds: float) -> None:
+        self.world.run(self.world.now + seconds)
+
+    def _time(self, is_over: Callable[[], Any], limit_s: float, problem: str) -> float:
+        """Returns how long it takes until the condition holds. Raises Violation after the limit."""
+        began = self.world.now
+        while not is_over():
+            if self.world.now - began > limit_s:
+                raise Violation(f"{problem} within {limit_s:.1f} s, under {self._what}:{self._round_s}")
+            self._wait(0.02)
+        return self.world.now - began
+
+    def _run_command(self) -> float:
+        command = Command(self, f"command{len(self.world.processes)}")
+        took_s = self._time(lambda: command.is_done, TIMEOUT_S, "a command does not end")
+        command.kill()
+        return took_s
+
+    def _time_call(self, node: SimNode) -> tuple[CallId, float]:
+        """Commits a command through this node, and returns its call ID and the time that it took."""
+        call = node.replica.calls.new_call()
+        results: list[object] = []
+        node.process.call(node.replica.calls.submit, Barrier(call=call), results.append, TIMEOUT_S)
+        took_s = self._time(lambda: results, TIMEOUT_S, "a call is not answered")
+        if isinstance(results[0], RaftError):
+            raise Violation(f"a call through node {node.id} has failed: {results[0]}")
+        return call, took_s
+
+    def _check_idle(self, leader: SimNode) -> None:
+        """Checks that every node keeps its leader, and that the entries for the clock leave time for calls."""
+        busy = 0
+        for _ in range(samples := 200 * self._round_s):
+            self._wait(0.1)
+            busy += leader.replica.journal.commit < leader.replica.journal.last
+            if lost := [node.id for node in self.nodes if node.replica.leader != leader.id]:
+                raise Violation(f"nodes {lost} report no leader under {self._what}:{self._round_s}")
+        if busy / samples > IDLE_SHARE_MAX:
+            raise Violation(f"an idle cluster is committing for {busy / samples:.0%} of the time")
+
+    def _check_calls(self, leader: SimNode) -> None:
+        """Checks that a call takes one round of replication, and that a follower forwards it only once."""
+        first = leader.replica.journal.last
+        follower = self.rng.choice([node for node in self.nodes if node is not leader])
+        for node in leader, follower:
+            calls, times_s = zip(*(self._time_call(node) for _ in range(5)), strict=True)
+            rounds = 2 if self._what == "links" and node is follower else 1
+            if median(times_s) > 1.3 * rounds * self._round_s:
+                raise Violation(f"calls take {median(times_s):.1f} s under {self._what}:{self._round_s}")
+            if (copies := sum(call in calls for call in _calls_in_log(leader, first))) > len(calls):
+                raise Violation(f"{len(calls)} calls are in the log {copies} times")
+        self._run_command()
+
+    def _stall_disks(self) -> None:
+        """Makes all disks fast, and then stalls them once."""
+        self.clear_faults()
+        self._wait(20.0)
+        self.slow_down("disks", STALL_S)
+        self._wait(1.0)
+        self.clear_faults()
+        self._run_command()
+
+    def _replace(self, leader: SimNode) -> None:
+        """Makes the leader fail, and checks that another is elected in a few rounds."""
+        term = leader.replica.engine.term
+        limit_s = 2.0 + 6 * self._round_s
+        if self._ending == "killed leader":
+            leader.kill()
+        elif self._ending == "frozen leader":
+            leader.process.pause(limit_s)
+        else:
+            limit_s += 3 * self._round_s
+            leader.disk.sync_s = limit_s
+            leader.process.call(
+                leader.replica.calls.submit, Barrier(call=leader.replica.calls.new_call()), lambda _: None, None
+            )
+
+        def has_successor() -> bool:
+            successor = self._leader()
+            return successor not in (None, leader) and bool(successor and successor.replica.reaches_leader)
+
+        self._time(has_successor, limit_s, f"the {self._ending} is not replaced")
+        successor = self._leader()
+        assert successor is not None
+        self.referee.counts["elections"] += 1
+        self.referee.counts["terms"] += successor.replica.engine.term - term
+        self._run_command()
+
+
+def _calls_in_log(node: SimNode, first: int) -> list[CallId]:
+    journal = node.replica.journal
+    stored = (journal.entry(index)[0] for index in range(first, journal.last + 1))
+    entries = (codec.decode_entry(data[1:]) for data in stored if data != NO_OP)
+    return [command.call for entry in entries if isinstance(entry, Batch) for command in entry.commands]
+
+
+def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:
+    """Runs one seed, without the rule that `mutant` names."""
+    kind = SlowSimulation if seed % WITH_OTHER_FAULTS == 0 else ProgressSimulation
+    with mutated(SLOWNESS, mutant, is_control=is_control):
+        return run_simulation(kind, seed, nodes)
+
+
+if __name__ == "__main__":
+    program(SLOWNESS, simulate)()
