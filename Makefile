@@ -1,7 +1,6 @@
 # `make help` shows the targets of everyday work, which are marked with ##.
 # CONTRIBUTING.md and docs/internals/ describe the others.
-# Tests run in JOBS parallel processes. They often wait, so it takes five to keep two cores busy.
-# JOBS=0 runs them in pytest's own process, which --pdb needs.
+# Each test file runs in a process of its own, JOBS of them at a time. They often wait, so it takes five to keep two cores busy.
 
 # The interpreter is that of .python-version, or else the first of these others that runs.
 ifeq ($(origin PYTHON),undefined)
@@ -42,12 +41,12 @@ demo: $(FOR_DEMO)  ## show a failover, a database handover and an event; ARGS=--
 
 ## Check a change
 
-PYTEST = -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder
+PYTEST = -m pytest --jobs=$(JOBS)
 QUICK = -m 'not (slow or external)'
 
 .PHONY: test test-slow test-all coverage lint format integration
 test coverage: export HYPOTHESIS_PROFILE ?= $(if $(CI),untimed,quick)
-# The quick tests wait less, and each process takes about ten seconds to collect them.
+# The quick tests wait less.
 test: JOBS = 4
 test: $(STAMP)  ## run the quick tests, which need only Python: make test ARGS='tests/raft -x'
 	@$(BIN)/python $(PYTEST) $(QUICK) $(ARGS)
@@ -96,7 +95,7 @@ nightly: $(STAMP)  ## run every preset and suite, which takes hours; ARGS=--list
 	@$(BIN)/python -m tests.suites.nightly --make 'make PYTHON=$(PYTHON) VENV=$(VENV)' $(NAME) $(ARGS)
 
 floor newest: check-python
-	@$(PYTHON) scripts/test_$@ -n $(JOBS) --dist loadfile $(ARGS)
+	@$(PYTHON) scripts/test_$@ --jobs=$(JOBS) $(ARGS)
 
 ## Work on the manual
 

@@ -3,7 +3,6 @@
 In CI (CI=true), a skipped test fails the run unless allowed_skips.txt names it.
 """
 
-import fcntl
 import gc
 import logging
 import os
@@ -21,8 +20,10 @@ from hypothesis import HealthCheck, settings
 
 from lockd_client._config import settings as client_settings
 from tests.compatibility.released import NoHistory, unpack_code
-from tests.support import client_time, forking, leftover_clients, tiers
+from tests.support import client_time, forking, leftover_clients, once, tiers
 from tests.support.event_loops import GrpcTolerantLoop
+
+pytest_plugins = ["tests.support.isolation"]
 
 # Hypothesis's time limits would only measure the computer and its load.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -125,9 +126,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 def pytest_configure(config: pytest.Config) -> None:
     clear_user_settings()
-    state = tempfile.TemporaryDirectory(prefix="lockd-state-")  # Commands store the cluster IDs that they have seen.
-    config.add_cleanup(state.cleanup)
-    os.environ["XDG_STATE_HOME"] = state.name
+    once.common_folder()  # It must exist before the first fork, so that all test files get the same one.
     if sys.platform == "linux":
         servers = ExitStack()
         servers.enter_context(forking.enabled())
@@ -139,11 +138,17 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(SkipGuard(), "skip-guard")
 
 
-@pytest.fixture(scope="module", autouse=True)
-def collected_garbage() -> None:
-    """Frees what the previous file has left, and exempts the rest from later collections, so that they stay cheap."""
+@pytest.fixture(scope="session", autouse=True)
+def own_state_folder() -> None:
+    """Gives each file a place for the cluster IDs that commands store. Another file's nodes may get the same ports."""
+    os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp(prefix="state-", dir=once.common_folder())
+
+
+@pytest.fixture(scope="session", autouse=True)
+def collected_garbage() -> Iterator[None]:
+    """Finds the unclosed sockets and other causes of warnings that a file's tests have left in reference cycles."""
+    yield
     gc.collect()
-    gc.freeze()
 
 
 @pytest.fixture(autouse=True)
@@ -175,23 +180,14 @@ def restored_structlog() -> Iterator[None]:
 
 
 @pytest.fixture(scope="session")
-def code_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
+def code_of() -> Callable[[str], Path]:
     """Returns a function that unpacks a release's code by its commit. It skips the test if git lacks that commit."""
-    base = tmp_path_factory.getbasetemp()
-    shared = (
-        base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
-    )  # One of the parallel processes does the work.
 
     def code(commit: str) -> Path:
-        folder = shared / f"released-{commit}"
-        with (shared / f"released-{commit}.lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            if not folder.exists():
-                try:
-                    unpack_code(commit, folder)
-                except NoHistory as error:
-                    pytest.skip(str(error))
-        return folder
+        try:
+            return once.made_once(f"released-{commit}", lambda folder: unpack_code(commit, folder))
+        except NoHistory as error:
+            pytest.skip(str(error))
 
     return code
 

@@ -3,6 +3,7 @@
 A person has to judge the results. A failure may be a break, an announced change, or a test of changed internals.
 """
 
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -13,6 +14,8 @@ from tests.compatibility.released import ROOT, unpack
 TODAYS = ("lockd", "pyclient/lockd_client")
 UNTRACKED = (".git", ".mysql57", ".mysql8", ".python38", ".grpcurl")
 """Some tests need git's history, or the programs that the Makefile installs."""
+RUNNER = "tests/support/isolation"
+"""The release's tests run with today's plugin, which provides --jobs."""
 
 
 def main(commit: str, *arguments: str) -> int:
@@ -20,7 +23,8 @@ def main(commit: str, *arguments: str) -> int:
         folder = unpack(commit, Path(name), ".", *(f":(exclude){each}" for each in TODAYS))
         for each in (*TODAYS, *UNTRACKED):
             (folder / each).symlink_to(ROOT / each)
-        tests = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *arguments]
+        shutil.copytree(ROOT / RUNNER, folder / RUNNER, dirs_exist_ok=True)
+        tests = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", RUNNER.replace("/", "."), *arguments]
         return subprocess.run(tests, cwd=folder).returncode
 
 

@@ -211,12 +211,7 @@ SUITES = [
         "database-copies",
         "Random rows and definitions survive copies between MariaDB and MySQL.",
         45,
-        (
-            (
-                f"{PYTEST} -n 4 --maxschedchunk 1 -k random "
-                f"{DATABASES}/test_copy_across_servers.py {DATABASES}/test_character_sets.py"
-            ),
-        ),
+        ((f"{PYTEST} --jobs=2 -k random {DATABASES}/test_copy_across_servers.py {DATABASES}/test_character_sets.py"),),
         "--hypothesis-seed",
         setting="COPY_EXAMPLES=300",
         needs=MYSQL,

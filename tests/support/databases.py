@@ -3,9 +3,7 @@
 Each server has a folder of its own, and listens only on a Unix socket there unless it is given a port.
 """
 
-import atexit
 import contextlib
-import functools
 import os
 import pwd
 import shutil
@@ -22,6 +20,7 @@ from sqlalchemy.engine import make_url
 from sqlalchemy.exc import OperationalError
 from sqlalchemy.pool import NullPool
 
+from tests.support.once import made_once
 from tests.support.servers import serving
 
 POSTGRESQL = sorted(Path("/usr/lib/postgresql").glob("*/bin"))  # Debian installs it here, outside PATH.
@@ -107,16 +106,16 @@ def mariadb(port: int = 0, *options: str, is_unprivileged: bool = False) -> Iter
             yield str(make_url(url).set(database="guarded"))
 
 
-@functools.cache
 def initial_mariadb_data() -> Path:
     """Returns the data folder of a MariaDB server that has never run, and whose root has no password. Copy it."""
     install = shutil.which("mariadb-install-db")
     assert install, "MariaDB is not installed (apt-get install mariadb-server)"
-    folder = scratch_folder("mariadb-initial-")
-    atexit.register(folder.cleanup)
-    options = [*_mariadb_options(folder.name), "--auth-root-authentication-method=normal", "--skip-test-db"]
-    _run([install, *options], folder.name)
-    return Path(folder.name, "data")
+
+    def fill(folder: Path) -> None:
+        options = [*_mariadb_options(str(folder)), "--auth-root-authentication-method=normal", "--skip-test-db"]
+        _run([install, *options], str(folder))
+
+    return made_once("initial-mariadb", fill) / "data"
 
 
 def _mariadb_options(folder: str) -> list[str]:

@@ -5,7 +5,6 @@ The gate runs every test, unless it is marked as `long` or `needs` a program tha
 """
 
 from collections import Counter
-from typing import Any
 
 import pytest
 
@@ -28,14 +27,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items[:] = [item for item in items if item not in reasons]
     config.hook.pytest_deselected(items=list(reasons))
     _left_out.update(Counter(reasons.values()))
-    if hasattr(config, "workeroutput"):
-        config.workeroutput["left_out"] = _left_out
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_testnodedown(node: Any) -> None:
-    """Takes the counts from a worker of pytest-xdist, whose main process collects no tests. A crashed one has none."""
-    _left_out.update(getattr(node, "workeroutput", {}).get("left_out", {}))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -1,6 +1,5 @@
 """Fixtures that start MariaDB and MySQL servers on loopback for the test session, and name databases on them."""
 
-import itertools
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -9,14 +8,16 @@ from sqlalchemy.pool import NullPool
 
 from lockd.workflows.databases import Address
 from tests.support import databases
+from tests.support.isolation.sharing import shared
+from tests.support.once import unique_number
 from tests.support.ports import free_port
 from tests.workflows import mysql_server
 
 PASSWORD = "S3cret-pa55"
-_numbers = itertools.count(1)
 
 
 @pytest.fixture(scope="session")
+@shared
 def mariadb() -> Iterator[Address]:
     """Yields the address of the MariaDB server, with a user that has all privileges."""
     port = free_port()
@@ -28,6 +29,7 @@ def mariadb() -> Iterator[Address]:
 
 
 @pytest.fixture(scope="session")
+@shared
 def mysql8() -> Iterator[Address]:
     """Yields the address of a MySQL 8 server, with the user root."""
     if not mysql_server.PROGRAM.exists():
@@ -39,6 +41,7 @@ def mysql8() -> Iterator[Address]:
 
 
 @pytest.fixture(scope="session")
+@shared
 def mysql57() -> Iterator[Address]:
     """Yields the address of a MySQL 5.7 server, with the user root."""
     program = mysql_server.PROGRAM_57
@@ -50,4 +53,4 @@ def mysql57() -> Iterator[Address]:
 
 @pytest.fixture
 def new_name() -> Callable[[], str]:
-    return lambda: f"x{next(_numbers)}_core_100_1"
+    return lambda: f"x{unique_number()}_core_100_1"

@@ -6,15 +6,18 @@ from pathlib import Path
 import pytest
 
 from tests.support import databases
+from tests.support.isolation.sharing import shared
 
 
 @pytest.fixture(scope="session")
+@shared
 def postgresql() -> Iterator[str]:
     with databases.postgresql() as url:
         yield url
 
 
 @pytest.fixture(scope="session")
+@shared
 def mariadb() -> Iterator[str]:
     with databases.mariadb() as url:
         yield url

@@ -15,13 +15,13 @@ from tests.suites.simulation.run import Simulate, silence
 SEEDS_MAX = 100
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def simulator() -> Iterator[ProcessPoolExecutor]:
     with ProcessPoolExecutor(1, get_context("spawn"), silence) as pool:
         yield pool
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def run_seeds(simulator: ProcessPoolExecutor) -> Callable[..., Counter[str]]:
     """Returns a function that asserts that these seeds pass, and returns how often each thing happened in them."""
 
@@ -35,7 +35,7 @@ def run_seeds(simulator: ProcessPoolExecutor) -> Callable[..., Counter[str]]:
     return run
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def is_detected(simulator: ProcessPoolExecutor) -> Callable[..., bool]:
     """Returns a function that tries seeds from `first` until one fails with the mutant."""
 

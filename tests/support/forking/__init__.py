@@ -28,28 +28,18 @@ READ_AT_START = ("PYTHON", "LANG", "LC_", "LD_", "GRPC_", "COVERAGE_")
 
 SUPPORTED_OPTIONS = {"cwd", "env", "process_group", "start_new_session", "stderr", "stdin", "stdout", "text"}
 
-FOLDER_VARIABLE = "TEST_FORK_SERVERS_OF_{pid}"
-"""Tells the workers of pytest-xdist where the servers of their main process listen."""
-
 
 class Servers(ExitStack):
-    """Starts each fork server when it is first needed. The workers of pytest-xdist share those of their main process.
+    """Starts each fork server when it is first needed, for this process and for those that are forked from it.
 
     A server reads a named pipe that these processes keep open, and so it exits after the last of them.
     """
 
     def __init__(self) -> None:
         super().__init__()
-        is_worker = "PYTEST_XDIST_WORKER" in os.environ
-        shared = os.environ.get(FOLDER_VARIABLE.format(pid=os.getppid())) if is_worker else None
-        self._is_owner = shared is None
-        self._folder = Path(shared or self.enter_context(tempfile.TemporaryDirectory(prefix="lockd-forks-")))
+        self._folder = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="lockd-forks-")))
         self._lifeline = self._folder / "lifeline"
-        if self._is_owner:
-            os.mkfifo(self._lifeline)
-            variable = FOLDER_VARIABLE.format(pid=os.getpid())
-            os.environ[variable] = str(self._folder)
-            self.callback(os.environ.pop, variable, None)
+        os.mkfifo(self._lifeline)
         self.callback(os.close, os.open(self._lifeline, os.O_RDWR))
 
     def address(self, modules: Sequence[str], environment: Mapping[str, str], family: int) -> str:
@@ -72,11 +62,7 @@ class Servers(ExitStack):
             server = subprocess.Popen(
                 command, env=environment, cwd=HERE.parents[2], stdin=lifeline, pass_fds=[listener.fileno()]
             )
-        if self._is_owner:
-            self.enter_context(server)
-            self.callback(server.kill)
-        else:
-            server.returncode = 0  # It outlives this worker, which must not warn of that.
+        server.returncode = 0  # It outlives this process, which must not warn of that.
 
 
 _servers: Servers | None = None

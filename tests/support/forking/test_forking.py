@@ -1,6 +1,5 @@
 """Tests that a forked program behaves like one that was started afresh."""
 
-import os
 import signal
 import subprocess
 import sys
@@ -92,27 +91,23 @@ def test_program_dies_with_its_launcher():
     assert eventually(lambda: has_ended(program))
 
 
-WORKER = """
+TWO_WORKERS = """
 import os, subprocess
 from tests.support import forking
 with forking.enabled():
-    subprocess.run([*forking.python(["colorsys"], {}), "-c", "import os; print(os.getppid())"], check=True)
+    for _ in range(2):
+        if not os.fork():
+            subprocess.run([*forking.python(["colorsys"], {}), "-c", "import os; print(os.getppid())"], check=True)
+            os._exit(0)
+        os.wait()
 """
 
 
 @pytest.mark.slow
 def test_workers_share_a_server_that_ends_with_their_main_process():
-    program = f"""
-import subprocess, sys
-from tests.support import forking
-with forking.enabled():
-    for _ in range(2):
-        subprocess.run([sys.executable, "-W", "error", "-c", {WORKER!r}], check=True)
-"""
-    environment = os.environ | {"PYTEST_XDIST_WORKER": "gw0", "PYTHONPATH": str(forking.HERE.parents[2])}
-    # The shell keeps the program from being a worker of this process. The server has stdout open until it ends.
-    command = ["sh", "-c", '"$@"; exit', "sh", sys.executable, "-c", program]
-    code, stdout, errors = result(subprocess.Popen(command, env=environment, **PIPES))
+    command = [sys.executable, "-W", "error", "-c", TWO_WORKERS]
+    # The server has stdout open until it ends.
+    code, stdout, errors = result(subprocess.Popen(command, cwd=forking.HERE.parents[2], **PIPES))
     assert (code, errors) == (0, [])
     first, second = stdout.split()
     assert first == second

@@ -15,11 +15,13 @@ from lockd.workflows.steps import Run, Step, Workflow
 from lockd_client import LockdClient
 from tests.support import databases
 from tests.support.cluster import Cluster, running
+from tests.support.isolation.sharing import shared
 from tests.workflows.jobs.empty import empty_database
 from tests.workflows.jobs.speed import prompt_workers, statements_compiled_once, tmp_path  # noqa: F401  # fixtures
 
 
 @pytest.fixture(scope="session")
+@shared
 def postgresql() -> Iterator[str]:
     with databases.postgresql() as url:
         yield url
