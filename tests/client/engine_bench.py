@@ -6,6 +6,7 @@ from lockd_client import RequestId
 from lockd_client._config.settings import Settings
 from lockd_client._engine.cluster_survey import OLDEST_VERSION
 from lockd_client._engine.engine import Engine
+from lockd_client._engine.links import Action, UnaryCall
 from lockd_client._engine.operation import Link, Operation, ignore_result
 from lockd_client._engine.placement import BUSY_CALLS
 from lockd_client._holds.lock_calls import lock
@@ -85,6 +86,13 @@ class Bench:
     def pass_time(self, seconds: float) -> None:
         self.time += seconds
         self.engine.due(self.time)
+
+    def answer_probes(self) -> list[Action]:
+        """Lets the probed nodes report that node 1 still leads. Returns all the actions that were pending."""
+        actions = self.engine.take_actions()
+        for probe in [action for action in actions if isinstance(action, UnaryCall)]:
+            self.engine.returned(probe.key, lockd_pb2.StatusResponse(leader_id=1, cluster_id="c" * 16), self.time)
+        return actions
 
     def actions(self, kind: type) -> list[Any]:
         return [action for action in self.engine.take_actions() if isinstance(action, kind)]

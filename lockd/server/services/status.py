@@ -16,6 +16,7 @@ from lockd.raft.safeguards.identity import format_id
 from lockd.raft.status import ReplicaStatus
 from lockd.server.services.members import list_members
 from lockd.server.services.quotas import nearly_used
+from lockd.server.services.stall import stall_of
 from lockd.serving.caller import Caller
 from lockd.serving.metrics.capacity import Capacity
 from lockd.serving.refusals import Refusals
@@ -84,9 +85,9 @@ class ClusterService:
         return self.status(caller)
 
     def brief_status(self, caller: Caller) -> pb.StatusResponse:
-        """Answers a liveness ping. A node without a leader returns its whole status, which explains why."""
+        """Answers a liveness ping. A node that cannot commit returns its whole status, which explains why."""
         replica = self._replica
-        if not replica.leader:
+        if not replica.leader or stall_of(replica):
             return self.status(caller)
         self._policy.check_valid(caller.credential)
         clock_ms = replica.state.scalars.clock_ms
@@ -168,6 +169,7 @@ class ClusterService:
             restored_token=status.restored_token,
             problems=_problems(status),
             warnings=self._warnings(),
+            stalled=stall_of(replica) is not None,
             held_locks=len(state.holds),
             request_records=len(state.records),
             waiters=len(state.waiters),

@@ -156,11 +156,14 @@ class ChannelPool:
         timeout: float | None = None,
         metadata: Metadata | None = None,
         cluster_id: str = "",
+        is_patient: bool = False,
     ) -> Rpc[ResponseT]:
         """Starts a call. Without a `request`, the caller sends a stream of them.
 
         `metadata` replaces the client's access token. With a `cluster_id`, nodes of other clusters reject the call. A
         channel reconnects by itself, so only the stream that a node's ID was read from is certain to reach that node.
+
+        A caller that tries other nodes meanwhile sets `is_patient`, so that a slow handshake is not given up early.
         """
         headers = [*((self.credentials.metadata or ()) if metadata is None else metadata)]
         if cluster_id:
@@ -170,6 +173,8 @@ class ChannelPool:
         if request is not None:
             call.add_request(request.SerializeToString(), is_last=True)
         channel = self._channel_to(endpoint)
+        if is_patient:
+            channel.slow_handshakes = max(1, channel.slow_handshakes)
         channel.start(call)
         return Rpc(endpoint, channel, call, response, self.credentials)
 

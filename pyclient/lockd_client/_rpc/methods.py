@@ -19,7 +19,7 @@ class Method[RequestT: Message, AnswerT: Message]:
     repeat: Repeat = Repeat.ONCE
     field: str = ""
     is_slow: bool = False
-    """True if a healthy node can take longer than the usual time limit of an attempt."""
+    """True if a healthy node can be too busy with the call to answer pings."""
 
 
 _SERVICE = "/lockd.v1.LockService"
