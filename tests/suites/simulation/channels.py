@@ -168,6 +168,7 @@ class Channel:
     """Takes the place of the client's channel to one node."""
 
     has_responded = False  # Each call has its own connection, so there is none to replace.
+    slow_handshakes = 0
 
     def __init__(self, world: World, network: Network, address: str, mutex: object) -> None:
         node = next(node for node in network.nodes.values() if node.address == address)
