@@ -28,11 +28,10 @@ PREFIX: Final = "job:handover:change/"
 """The tokens of both services cover this prefix. No handover's own lock has it, because an ID has no slash."""
 KEEP_S: Final = 90 * 24 * 3600
 OUTAGE_PAUSE_S: Final = 1.0
+SWAPPED: Final = "swapped"
 DROPPED: Final = "dropped"
-RESTORED: Final = "unknown"
-"""The content of a rollback, which knows only that the database gets back what it had."""
+RESTORED: Final = "unknown"  # as stored records spell it
 
-_CONTENT_MAX: Final = 24
 _CONSOLE_MAX: Final = 200  # bytes; a key has at most 256
 _UNSETTLED: Final = "unsettled"
 _OWNER: Final = "handover:"
@@ -46,8 +45,8 @@ class Change:
 
     name: str
     handover: str
-    content: str
-    """A hash of what the database gets, DROPPED or RESTORED."""
+    action: str
+    """SWAPPED, DROPPED or RESTORED."""
     is_running: bool = False
     is_certain: bool = True
     console: str = ""
@@ -55,11 +54,11 @@ class Change:
 
     @classmethod
     def of(cls, record: RunRecord) -> Self:
-        content, _, console = record.key.partition(" ")
+        word, _, console = record.key.partition(" ")
         return cls(
             name=record.name,
             handover=record.owner.removeprefix(_OWNER),
-            content=content,
+            action=word if word in (DROPPED, RESTORED) else SWAPPED,
             is_running=record.running and not record.succeeded,
             is_certain=record.succeeded,
             console=console,
@@ -70,8 +69,8 @@ class Change:
 
 
 @contextmanager
-def changing(database: Address, content: str) -> Iterator[Withdraw]:
-    """Records that the block gives a database this content. Raises Stopped.
+def changing(database: Address, action: str) -> Iterator[Withdraw]:
+    """Records that the block swaps, restores or drops a database. Raises Stopped.
 
     The block calls the yielded function if it knows that it has changed nothing.
     """
@@ -79,10 +78,11 @@ def changing(database: Address, content: str) -> Iterator[Withdraw]:
     if run is None:
         yield lambda: None
         return
-    key, console = content[:_CONTENT_MAX], str(run.spec.get("console", ""))
+    id, console = secrets.token_hex(6), str(run.spec.get("console", ""))
+    key = f"{action}-{id}" if action == SWAPPED else action  # Release 0.21 overlooks a swap that repeats a key.
     if console and console.isprintable() and len(console.encode()) <= _CONSOLE_MAX:
         key = f"{key} {console}"
-    with run.recording(f"{_stem(database)}/{secrets.token_hex(6)}", key, KEEP_S) as withdraw:
+    with run.recording(f"{_stem(database)}/{id}", key, KEEP_S) as withdraw:
         yield withdraw
 
 
@@ -143,26 +143,16 @@ def unsettled_by(client: LockdClient, database: Address) -> str:
     return record.owner.removeprefix(_OWNER) if record else ""
 
 
-def content_after(changes: Sequence[Change]) -> str | None:
-    """Returns the content that these changes, oldest first, have left in a database, or None if they do not tell."""
-    content: str | None = None
-    former: str | None = None
-    swapper = ""  # the handover whose swap a rollback would undo
-    for change in changes:
-        if change.content == RESTORED:
-            new, swapper = former, ""
-        else:  # A handover that swaps twice may or may not have kept its first copy.
-            new, former = change.content, None if change.handover == swapper else content
-            swapper = change.handover
-        content = new if change.is_certain or new == content else None
-    return content
+def is_dropped(changes: Sequence[Change]) -> bool:
+    """Returns whether the last of these changes is known to have dropped the database."""
+    return bool(changes) and changes[-1].action == DROPPED and changes[-1].is_certain
 
 
 def may_roll_back(changes: Sequence[Change], handover: str) -> bool:
     """Returns whether a handover that has not settled a database may have content in it."""
     if all(each.handover != handover for each in changes):
         return False
-    return not (changes[-1].content == DROPPED or (changes[-1].content == RESTORED and changes[-1].is_certain))
+    return not (changes[-1].action == DROPPED or (changes[-1].action == RESTORED and changes[-1].is_certain))
 
 
 def unsettled_record(database: Address) -> tuple[str, str]:

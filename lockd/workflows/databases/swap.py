@@ -24,7 +24,7 @@ from typing import Protocol
 from lockd.workflows.databases import changes
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import exists
-from lockd.workflows.databases.fingerprint import Fingerprint, digest
+from lockd.workflows.databases.fingerprint import Fingerprint
 from lockd.workflows.databases.fingerprinting import fingerprint_of
 from lockd.workflows.databases.heartbeat import Activity, Heartbeat, OnProgress, Progress, ignore_progress
 from lockd.workflows.databases.mysql import copy as mysql_copy
@@ -120,10 +120,10 @@ def scratch(target: Address, token: str) -> Address:
     return _engine(target).scratch(target, _id(token))
 
 
-def replace(target: Address, token: str, check: Check = lambda: None, content: str = "") -> None:
-    """Makes the copy in scratch() the target, unless that has already happened. `content` is a hash of the copy."""
+def replace(target: Address, token: str, check: Check = lambda: None) -> None:
+    """Makes the copy in scratch() the target, unless that has already happened."""
     changes.unsettle(target)
-    _engine(target).replace(target, _id(token), check, content or digest(token))
+    _engine(target).replace(target, _id(token), check)
 
 
 def is_swapped_in(target: Address, token: str) -> bool:
@@ -179,7 +179,7 @@ class _Engine(Protocol):
 
     def scratch(self, target: Address, owner: str) -> Address: ...
     def owners(self, target: Address) -> list[str]: ...
-    def replace(self, target: Address, owner: str, check: Check, content: str) -> None: ...
+    def replace(self, target: Address, owner: str, check: Check) -> None: ...
     def is_swapped_in(self, target: Address, owner: str) -> bool: ...
     def may_have_changed(self, target: Address, owner: str) -> bool: ...
     def finalize(self, target: Address, owner: str, check: Check) -> None: ...

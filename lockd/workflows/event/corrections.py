@@ -1,12 +1,13 @@
 """Decides from a database's recorded changes whether a correction has overlapped a run, and puts that into words."""
 
+import shlex
 from collections.abc import Sequence
 from enum import StrEnum
 from typing import TypedDict
 from urllib.parse import urlencode
 
 from lockd.workflows.databases import Address
-from lockd.workflows.databases.changes import DROPPED, RESTORED, Change, content_after
+from lockd.workflows.databases.changes import RESTORED, Change, is_dropped
 
 
 class Kind(StrEnum):
@@ -27,26 +28,18 @@ class Correction(TypedDict):
 
 
 def correction_since(database: Address, changes: Sequence[Change], last_seen: str) -> Correction | None:
-    """Returns the correction among the changes after the one named `last_seen`, if any. Running ones are left out.
-
-    A change is none if it is known to leave the content that the database had then.
-    """
+    """Returns the correction among the changes after the one named `last_seen`, if any. Running ones are left out."""
     ended = [each for each in changes if not each.is_running]
     start = next((place for place, each in enumerate(ended, 1) if each.name == last_seen), 0)
-    content = content_after(ended[:start])
-    real = [
-        ended[place]
-        for place in range(start, len(ended))
-        if content is None or content_after(ended[: place + 1]) != content
-    ]
-    if not real:
+    new = ended[start:]
+    if not new:
         return None
-    if real[-1].content == DROPPED and real[-1].is_certain:
-        return _describe(Kind.DROPPED, real[-1], f"dropped {database}")
-    first = next((each for each in real if each.is_certain), None)
+    if is_dropped(new):
+        return _describe(Kind.DROPPED, new[-1], f"dropped {database}")
+    first = next((each for each in new if each.is_certain), None)
     if first is None:
-        return _describe(Kind.UNKNOWN, real[0], f"may have changed {database}")
-    if [each for each in ended if each.handover == first.handover][-1].content == RESTORED:
+        return _describe(Kind.UNKNOWN, new[0], f"may have changed {database}")
+    if [each for each in new if each.handover == first.handover][-1].action == RESTORED:
         return _describe(Kind.ROLLED_BACK, first, f"replaced {database} and rolled that back")
     return _describe(Kind.REPLACED, first, f"replaced {database}")
 
@@ -59,8 +52,23 @@ def too_old(database: Address) -> Correction:
 
 def consequence(correction: Correction, process: str) -> str:
     """Returns a sentence that says what a correction means for the output of a process that it has overlapped."""
-    harm = "be incomplete" if correction["kind"] == Kind.DROPPED else "mix two versions"
-    return f"{correction['text']} while {process} was running, so its output may {harm}"
+    harm = "be incomplete" if correction["kind"] == Kind.DROPPED else "be incomplete or mix two versions"
+    return f"{correction['text']} after {process} had started, so its output may {harm}"
+
+
+def failure(correction: Correction, process: str, job: str) -> str:
+    """Returns the message of a job that has failed because of a correction, with the remedies that apply."""
+    if correction["kind"] == Kind.DROPPED:
+        return f"{consequence(correction, process)}. Another database supersedes that one"
+    return (
+        f"{consequence(correction, process)}. {retry_advice(process, job)}. If {process} never reads its database, "
+        "reads it only under one hold of that database's lock, or hands it over, "
+        'add "ignore_corrections": true to its entry in the process lookup file'
+    )
+
+
+def retry_advice(process: str, job: str) -> str:
+    return f"Unless a newer job rebuilds that output, use `{shlex.join(['lockd', 'event', 'retry', process, job])}`"
 
 
 def warning(correction: Correction, process: str) -> str:

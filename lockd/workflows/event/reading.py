@@ -1,7 +1,7 @@
 """Keeps a job from succeeding on a mixture of two versions of its event's database, or on withdrawn content.
 
-A process starts only on content that is final. If a handover gives the database other content before the process ends,
-the job fails. A lock would make processes that lock or hand over the database wait for themselves (ADR 0057).
+A process starts only on content that is final. Any swap, rollback or drop before the process ends fails the job.
+A lock would make processes that lock or hand over the database wait for themselves (ADR 0057).
 """
 
 import math
@@ -13,7 +13,7 @@ from typing import Final
 
 from lockd.workflows.databases import changes
 from lockd.workflows.databases.changes import Change
-from lockd.workflows.event.corrections import Correction, Kind, consequence, correction_since, too_old, warning
+from lockd.workflows.event.corrections import Correction, consequence, correction_since, failure, too_old, warning
 from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.memory import EventMemory, Version
 from lockd.workflows.event.values import database_of
@@ -63,7 +63,7 @@ class Reading:
             self._run.lock(shared=[changes.readers_lock(self._database)])
 
     def has_changed(self) -> bool:
-        """Waits for final content, and returns whether that has changed since the run began."""
+        """Waits for final content, and returns whether the database has changed since the run began."""
         return self._judge(self.wait_until_final()) is not None
 
     def watch(self, has_begun: Callable[[], bool] = lambda: True) -> None:
@@ -98,7 +98,7 @@ class Reading:
             found = [each for each in self._patiently(self._changes) if each.name in begun]
         if correction:
             self._memory.correction = correction
-        return self._failure(correction) if correction else ""
+        return failure(correction, self._process.name, self._run.spec["job"]) if correction else ""
 
     def harm_so_far(self) -> str:
         """Returns what a correction means for the output of a run that was stopped, or "". It does not wait."""
@@ -107,15 +107,6 @@ class Reading:
                 self._memory.correction = found
         correction = self._memory.correction
         return consequence(correction, self._process.name) if correction else ""
-
-    def _failure(self, correction: Correction) -> str:
-        name = self._process.name
-        retry = shlex.join(["lockd", "event", "retry", name, self._run.spec["job"]])
-        advice = "" if correction["kind"] == Kind.DROPPED else f" To run it again, use `{retry}`."
-        return (
-            f"{consequence(correction, name)}.{advice} If {name} hands over its own database or never reads it, "
-            'add "ignore_corrections": true to its entry in the process lookup file'
-        )
 
     def _remember(self, found: list[Change]) -> None:
         self._memory.version = Version(change=found[-1].name if found else "", since=time.time())

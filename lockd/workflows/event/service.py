@@ -14,6 +14,7 @@ from typing import Any, Final, Literal
 from lockd.workflows.databases import Address, changes
 from lockd.workflows.event import ehive, order
 from lockd.workflows.event.checks import DEPTH_MAX, check_for_ehive, processes_of, validate
+from lockd.workflows.event.corrections import retry_advice
 from lockd.workflows.event.lookups import PROCESS_MAX, Process
 from lockd.workflows.event.memory import EventMemory
 from lockd.workflows.event.settings import Settings
@@ -129,9 +130,12 @@ class Events:
         Raises UnknownJob if there is neither.
         """
         if found := self._newest(process, id):
-            return replace(
-                self.view(found), overtaken_by=self._overtaker(found) if state_of(found) in _UNSUCCESSFUL else ""
-            )
+            newer = self._overtaker(found) if state_of(found) in _UNSUCCESSFUL else ""
+            job = replace(self.view(found), overtaken_by=newer)
+            if job.correction and _has_redone(self._newest(process, newer), found):
+                news = f"The newer job {newer} has since succeeded on that database, so this one needs no retry"
+                return replace(job, message=job.message.replace(retry_advice(process, id), news))
+            return job
         hive = self._process(process).hive
         if hive is None or not _NUMBER.fullmatch(id):
             raise _unknown(process, id)
@@ -279,7 +283,7 @@ class Events:
             return
         with suppress(LockdError):  # The process then finds out by itself.
             found = changes.changes_of(self.lockd, database)
-            if changes.content_after(found) == changes.DROPPED:
+            if changes.is_dropped(found):
                 raise Failed(
                     f"handover:{found[-1].handover} has dropped {database}, because another database supersedes it. "
                     "If it exists again, submit the event again"
@@ -441,6 +445,12 @@ def _locks(event: Mapping[str, Any], processes: Sequence[Process]) -> tuple[str,
 
 def _is_repetition(remote: ehive.JobState) -> bool:
     return isinstance(remote.input, dict) and ehive.REPEATS in remote.input
+
+
+def _has_redone(newer: Job | None, job: Job) -> bool:
+    """Returns whether a newer job has succeeded on the same database. A genome may have several."""
+    database = job.labels.get("database")
+    return bool(newer and database and newer.labels.get("database") == database and state_of(newer) is State.COMPLETE)
 
 
 def _has_failed(job: Job) -> bool:

@@ -2,10 +2,10 @@
 
     python -m tests.suites.corrections.run --corrections 50 --engine wal --seed 7
 
-Some corrections are identical, rolled back or cancelled. No process may run twice unless it is retried, no job may
-succeed on mixed or withdrawn content, and none may fail for a handover that changed nothing. The process is listed
-under `other`, so the last output must be that of the final content. Only a withdrawn correction sends no event, and
-leaves that to a retry of the job that it has failed.
+Some corrections are identical, repair a target that was edited by hand, or are rolled back or cancelled. No process may
+run twice unless it is retried, no job may succeed on mixed, incomplete or withdrawn content, and none may fail for a
+handover that never swapped. The process is listed under `other`, so the last output must be that of the final content.
+Only a withdrawn correction sends no event, and leaves that to a retry of the job that it has failed.
 """
 
 import argparse
@@ -40,8 +40,9 @@ from tests.support.ports import free_port
 from tests.workflows.handover import samples
 
 ENGINES = ("journal", "wal", "mariadb")
-KINDS = ("new", "new", "identical", "rolled back", "cancelled", "cancelled before its swap")
+KINDS = ("new", "new", "identical", "repair", "rolled back", "cancelled", "cancelled before its swap")
 PATIENCE_S = 400.0
+EDITED = "edited"
 _REFUSE_METADATA = """
 CREATE TRIGGER refuse BEFORE INSERT ON lockd_loads WHEN NEW.comment = 'rolled back'
 BEGIN SELECT RAISE(ABORT, 'these metadata are refused'); END
@@ -64,12 +65,13 @@ class Site:
         """Creates a database whose genes and transcripts are all named after its version."""
         source = self.sources.with_name(f"{version}_{samples.CORE}")
         if source.engine == "sqlite":
-            samples.sqlite(Path(source.path), genes=20)
+            samples.sqlite(Path(source.path), genes=0)
         else:
-            samples.make(source, 20)
+            samples.make(source, 0)
+        rows = ", ".join(f"({id}, '{version}')" for id in range(dump.ROWS))
         with connected(source, write=True) as connection:
             connection.exec_driver_sql("INSERT INTO meta VALUES (9, 'species.production_name', 'homo_sapiens')")
-            connection.exec_driver_sql(f"UPDATE gene SET stable_id = '{version}'")
+            connection.exec_driver_sql(f"INSERT INTO gene VALUES {rows}")
             connection.exec_driver_sql("CREATE TABLE transcript AS SELECT * FROM gene")
         return source
 
@@ -146,7 +148,7 @@ class Trial:
         self.kept = ["v0"]
         """The versions that have become final, in order."""
         self.harmless: set[str] = set()
-        """The handovers that have certainly changed nothing."""
+        """The handovers that have certainly not swapped."""
         self.retries: Counter[str] = Counter()
         self.counts: Counter[str] = Counter()
 
@@ -164,11 +166,13 @@ class Trial:
 
     def _correct(self, id: str, version: str, kind: str) -> None:
         site = self.site
-        if kind == "identical":
+        if kind in ("identical", "repair"):
             version = self.kept[-1]
         else:
             self.sources[version] = site.create_source(version)
-        if kind in ("identical", "cancelled before its swap"):
+        if kind == "repair":
+            self._edit_by_hand()
+        if kind == "cancelled before its swap":
             self.harmless.add(id)
         if self.chance.random() < 0.7:  # On a slow machine, most dumps would otherwise end before the swap.
             (site.folder / "hold").touch()
@@ -191,12 +195,18 @@ class Trial:
         if ended.state is JobState.CANCELLED and "Retry the handover" in ended.message:
             site.handovers.retry_handover(id)
             ended = site.ended(id)
-        expected = {"new": "SUCCEEDED", "identical": "SUCCEEDED", "rolled back": "FAILED"}
+        expected = {"new": "SUCCEEDED", "identical": "SUCCEEDED", "repair": "SUCCEEDED", "rolled back": "FAILED"}
         assert ended.state == expected.get(kind, ended.state), ended.message
         if ended.state is JobState.SUCCEEDED:
             self.kept.append(version)
         assert site.version() == self.kept[-1], ended.message
         self.counts[kind] += 1
+
+    def _edit_by_hand(self) -> None:
+        self._last_job()  # lockd cannot notice such an edit during a run.
+        with connected(self.site.target, write=True) as connection:
+            for table in ("gene", "transcript"):
+                connection.exec_driver_sql(f"UPDATE {table} SET stable_id = '{EDITED}'")
 
     def _cancel_before_swap(self, id: str, version: str) -> None:
         with closing(dump.connect(self.site.target.uri)) as connection:
@@ -246,7 +256,7 @@ class Trial:
         assert self.site.journal()[-1] == [last.id, "end", self.kept[-1], self.kept[-1]]
 
     def _blamed_by(self, job: EventJob) -> Job:
-        """Checks that a job has failed for a handover that may have changed something, and returns that handover."""
+        """Checks that a job has failed for a handover that may have swapped, and returns that handover."""
         assert job.correction, job.message
         assert job.correction["handover"] not in self.harmless, job.message
         self.counts[f"jobs failed, {job.correction['kind'].lower()}"] += 1
@@ -260,13 +270,14 @@ class Trial:
             outputs[id] = versions
         for job in self.site.event_jobs():
             assert starts[job.id] == 1 + self.retries[job.id], f"job {job.id} has run {starts[job.id]} times"
-            is_sound = len(set(outputs[job.id])) == 1 and outputs[job.id][0] in self.kept
+            is_sound = len(set(outputs[job.id])) == 1 and outputs[job.id][0] in (*self.kept, EDITED)
             if job.state is State.COMPLETE:
                 assert is_sound, f"job {job.id} has succeeded with {outputs[job.id]}"
                 self.counts["jobs succeeded"] += 1
             else:
                 self._blamed_by(job)
-                self.counts["failed jobs with a mixed or withdrawn output"] += not is_sound
+                self.counts["failed jobs with a wrong output or none"] += not is_sound
+                self.counts["failed jobs with missing rows"] += dump.INCOMPLETE in outputs[job.id]
 
 
 def main() -> None:

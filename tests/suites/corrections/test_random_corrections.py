@@ -10,6 +10,6 @@ from tests.suites.corrections.run import Trial, made
 def test_no_job_succeeds_on_mixed_content_or_fails_for_a_harmless_handover(tmp_path):
     with made(tmp_path, "mariadb") as site:
         trial = Trial(site, "mariadb", seed=1)
-        trial.run(["new", "rolled back", "identical", "cancelled before its swap"])
+        trial.run(["new", "rolled back", "identical", "repair", "cancelled before its swap"])
         trial.check()
-    assert trial.kept == ["v0", "v1", "v1"]
+    assert trial.kept == ["v0", "v1", "v1", "v1"]

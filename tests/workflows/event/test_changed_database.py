@@ -131,9 +131,10 @@ def context_of_job(locks: JobLocks) -> Context:
 def test_correction_fails_the_job_without_a_second_run_or_follow_ups_and_a_retry_succeeds(site, options):
     job = site.dump(lambda: site.hand_over(4), job=site.submit("first", options))
     assert job.state is State.FAILED
-    assert f"handover:h2 replaced {site.target} while lead was running, so its output may mix two" in job.message
+    assert f"handover:h2 replaced {site.target} after lead had started, so its output may be incomplete" in job.message
     assert f"`lockd event retry lead {job.id}`" in job.message
     assert '"ignore_corrections": true' in job.message
+    assert "only under one hold of that database's lock" in job.message
     assert job.output["exit_status"] == 0
     assert site.runs == [3]
     assert site.events.jobs.list(kind="event", labels={"process": "list"}).jobs == ()
@@ -188,7 +189,7 @@ def test_job_that_is_cancelled_after_a_correction_says_that_its_output_may_be_mi
     job = site.submit()
     job = site.dump(correct_and_cancel, job=job)
     assert job.state is State.CANCELLED
-    assert job.message.endswith(f"replaced {site.target} while list was running, so its output may mix two versions.")
+    assert job.message.endswith("after list had started, so its output may be incomplete or mix two versions.")
     assert kind_of(job) == "REPLACED"
 
 
@@ -197,12 +198,30 @@ def test_job_that_is_cancelled_without_a_correction_has_no_warning(site):
     assert site.dump(lambda: site.events.cancel(job.process, job.id), job=job).message == "Event cancelled."
 
 
-@pytest.mark.parametrize(("genes", "state", "runs"), [(4, State.FAILED, [3]), (3, State.COMPLETE, [3, 3])])
-def test_command_that_was_cut_off_starts_again_only_on_the_same_content(site, genes, state, runs):
+def test_command_that_was_cut_off_starts_again_if_no_handover_came(site):
+    job = site.dump(raising(Stopped()))
+    assert site.dump(job=job).state is State.COMPLETE
+    assert site.runs == [3, 3]
+
+
+@pytest.mark.parametrize("genes", [3, 4])
+def test_command_that_was_cut_off_before_a_correction_says_why_it_does_not_run_again(site, genes):
     job = site.dump(raising(Stopped()))
     site.hand_over(genes)
-    assert site.dump(job=job).state is state
-    assert site.runs == runs
+    job = site.dump(job=job)
+    assert job.state is State.FAILED
+    assert "list was cut off, and was not run again, because handover:h2 replaced" in job.message
+    assert site.runs == [3]
+
+
+@pytest.mark.parametrize(("status", "place"), [(0, "staging"), (1, "staging"), (0, "live")])
+def test_failed_job_advises_a_retry_until_a_newer_one_has_succeeded_on_its_database(site, status, place):
+    job = site.dump(lambda: site.hand_over(4))
+    newer = submit(site.events, "listed", database_uri=site.target.uri.replace("staging", place))
+    site.dump(lambda: CommandResult(status, "", ""), job=newer)
+    is_rebuilt = (status, place) == (0, "staging")
+    assert ("lockd event retry" not in site.now(job).message) is is_rebuilt
+    assert (f"The newer job {newer.id} has since succeeded" in site.now(job).message) is is_rebuilt
 
 
 @pytest.mark.parametrize("repetitions", [0, 1, 4])
@@ -250,16 +269,23 @@ def test_stalled_handover_names_the_process_that_is_running_on_its_target(site, 
 # ---- which handovers count
 
 
-def test_job_succeeds_if_the_same_content_is_handed_over_again(site):
-    assert site.dump(lambda: site.hand_over(3)).state is State.COMPLETE
+def test_job_fails_if_the_same_content_is_handed_over_again(site):
+    job = site.dump(lambda: site.hand_over(3))
+    assert (job.state, kind_of(job)) == (State.FAILED, "REPLACED")
 
 
-@pytest.mark.parametrize(("genes", "kind"), [(4, "ROLLED_BACK"), (3, None)])
-def test_rollback_fails_the_job_only_if_the_withdrawn_content_differed(site, monkeypatch, genes, kind):
+def test_job_fails_if_a_handover_repairs_a_target_that_was_edited_by_hand(site):
+    samples.execute(Path(site.target.path), "DELETE FROM gene WHERE gene_id = 1")
+    job = site.dump(lambda: site.hand_over(3))
+    assert site.runs == [2]
+    assert (job.state, kind_of(job)) == (State.FAILED, "REPLACED")
+
+
+@pytest.mark.parametrize("genes", [3, 4])
+def test_rollback_fails_the_job_whatever_the_withdrawn_content(site, monkeypatch, genes):
     monkeypatch.setattr(metadata, "_load", raising(Failed("no metadata")))
     job = site.dump(lambda: site.hand_over(genes))
-    assert kind_of(job) == kind
-    assert job.state is (State.FAILED if kind else State.COMPLETE)
+    assert (job.state, kind_of(job)) == (State.FAILED, "ROLLED_BACK")
     assert changes.unsettled_by(site.events.lockd, site.target) == ""
 
 
@@ -307,11 +333,11 @@ def test_job_awaits_the_outcome_of_a_swap_that_is_running_when_its_command_ends(
 
 
 @pytest.mark.parametrize(
-    ("change", "content"),
-    [(partial(databases.replace, token="h1", content="new"), "new"), (databases.drop, changes.DROPPED)],
+    ("change", "action"),
+    [(partial(databases.replace, token="h1"), changes.SWAPPED), (databases.drop, changes.DROPPED)],
 )
 def test_statement_that_gives_up_waiting_for_a_reader_leaves_no_record(
-    mariadb, new_name, lockd_client, monkeypatch, change, content
+    mariadb, new_name, lockd_client, monkeypatch, change, action
 ):
     source, target = (samples.make(mariadb.with_name(new_name()), genes) for genes in (4, 3))
     databases.copy(source, target, "h1")
@@ -325,7 +351,7 @@ def test_statement_that_gives_up_waiting_for_a_reader_leaves_no_record(
                 context.run(change, target)
         eventually(lambda: not changes.changes_of(lockd_client, target))
         context.run(change, target)
-    assert changes.content_after(changes.changes_of(lockd_client, target)) == content
+    assert [each.action for each in changes.changes_of(lockd_client, target)] == [action]
 
 
 def test_swap_and_its_rollback_on_a_server_are_recorded(mariadb, new_name, lockd_client):
@@ -333,10 +359,10 @@ def test_swap_and_its_rollback_on_a_server_are_recorded(mariadb, new_name, lockd
     databases.copy(source, target, "h1")
     with closing(JobLocks(lockd_client, "handover:h1", lambda: None)) as locks:
         context = context_of_job(locks)
-        context.run(databases.replace, target, token="h1", content="new")
+        context.run(databases.replace, target, token="h1")
         context.run(databases.restore, target, "h1")
-    found = [(each.content, each.is_certain) for each in changes.changes_of(lockd_client, target)]
-    assert found == [("new", True), (changes.RESTORED, True)]
+    found = [(each.action, each.is_certain) for each in changes.changes_of(lockd_client, target)]
+    assert found == [(changes.SWAPPED, True), (changes.RESTORED, True)]
 
 
 def test_change_that_outlasts_its_jobs_locks_is_not_recorded_as_a_success(lockd_client):
@@ -350,6 +376,7 @@ def test_job_fails_if_a_new_assembly_drops_its_database_and_cannot_be_retried(si
     job = site.dump(lambda: site.hand_over(4, samples.CORE[:-1] + "9"))
     assert (job.state, kind_of(job)) == (State.FAILED, "DROPPED")
     assert "lockd event retry" not in job.message
+    assert "ignore_corrections" not in job.message
     assert site.events.retry_obstacle(job.task).startswith(f"handover:h2 has dropped {site.target}")
     with pytest.raises(WrongState, match="handover:h2 has dropped"):
         site.retry(job)
@@ -548,7 +575,7 @@ def test_cancellation_removes_the_ehive_job_of_a_new_run(site, hive):
 
 
 @pytest.mark.parametrize("cause", ["correction", "age", "same content", None])
-def test_retry_builds_on_finished_ehive_jobs_only_if_the_content_is_the_same(site, hive, monkeypatch, cause):
+def test_retry_builds_on_finished_ehive_jobs_only_if_no_handover_came_since(site, hive, monkeypatch, cause):
     def fail_in_fan() -> None:
         hive.set(1, "DONE")
         hive.fan_out(1, ["DONE", "FAILED"])
@@ -561,7 +588,7 @@ def test_retry_builds_on_finished_ehive_jobs_only_if_the_content_is_the_same(sit
     elif cause:
         site.hand_over(4 if cause == "correction" else 3)
     site.work(site.retry(job))
-    if cause in ("correction", "age"):
+    if cause:
         assert hive.jobs() == {2: "DONE", 3: "DONE", 4: "DONE", 5: "READY"}
     else:
         assert hive.jobs() == {1: "DONE", 2: "SEMAPHORED", 3: "DONE", 4: "READY"}

@@ -82,7 +82,7 @@ function showEventJobs(found) {
     jobsSection(
       "Jobs that are running on its target",
       running,
-      "Each of them fails if its database gets other content before it ends, unless its process ignores corrections.",
+      "Each fails if its database is replaced or dropped before it ends, unless its process ignores corrections.",
     ),
     jobsSection("Jobs that its events have started", started),
     Boolean(missing) && hint("Jobs and their states may be missing here: ", said(missing)),
