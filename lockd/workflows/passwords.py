@@ -1,22 +1,20 @@
 """Masks passwords before data reaches a log, a report, a response or another service.
 
-lockd/passwords.py finds them in a text. This module adds nested data, text that is cut off, and the environment.
+lockd/passwords.py finds them in a text. This module adds nested data, and text that is cut off.
 """
 
 import json
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
-from lockd.passwords import HOST, KEYWORD, MASK, NO_PASSWORD, USER, find_password, mask_text, password_spans
+from lockd.passwords import HOST, KEYWORD, MASK, NO_PASSWORD, USER, find_password, mask_text
 
-_FIELD_NAME = rf"""(?i:{KEYWORD}|-pass)(?=["']?[ ]?[:=])"""
 _ENDS_USER = re.compile(rf"@{HOST}(?:[/?\s]|:\d)")
 _SEPARATOR = re.compile("[:=]")
 _QUERY = re.compile(r"/[^/@?]*(\?)\w+=")
 _SECRET_KEY = re.compile(rf"(?:{KEYWORD}|^-{{1,2}}pass|db_?pass)$", re.IGNORECASE)
-_SECRET_VARIABLE = re.compile(r"(?:password|passwd|_pwd|_pw|(?:^|_|db)pass|^lockd_token)\d*$", re.IGNORECASE)
 
 
 def mask_passwords(value: Any) -> Any:
@@ -52,19 +50,6 @@ def mask_unfinished(text: str, *, is_cut: bool) -> str:
     return text[: user.end()] + MASK + newline + later_lines
 
 
-def mask_known(text: str, secrets: Collection[str], *, is_cut: bool) -> str:
-    """Masks each of `secrets` wherever it occurs. If the text `is_cut` inside of one, that part is dropped."""
-    longest_first = sorted(filter(None, secrets), key=len, reverse=True)
-    if not longest_first:
-        return text
-    beginnings = (secret[:size] for secret in longest_first for size in range(1, len(secret)))
-    begun = max(filter(text.endswith, beginnings), key=len, default="") if is_cut else ""
-    whole = "|".join(map(re.escape, longest_first))
-    # A secret may be a word such as `password`. As the name of a field it stays, or that field's value would be shown.
-    pattern = rf"{re.escape(begun)}\Z|({_FIELD_NAME})|({whole})"
-    return re.sub(pattern, lambda found: MASK if found[2] else found[1] or "", text)
-
-
 def _is_json(text: str) -> bool:
     try:
         return isinstance(json.loads(text), dict | list)
@@ -79,23 +64,6 @@ def has_password(value: Any) -> bool:
     if isinstance(value, list | tuple):
         return any(map(has_password, value))
     return isinstance(value, str) and find_password(value, or_guess=True) is not None
-
-
-def secret_variables(environment: Mapping[str, str]) -> list[str]:
-    """Returns the names of the environment variables that hold a password, or lockd's access token."""
-    return [
-        name for name, value in environment.items() if is_secret_name(name) or (name != "PATH" and has_password(value))
-    ]
-
-
-def is_secret_name(variable: str) -> bool:
-    """Returns whether the name of an environment variable says that its whole value is a secret."""
-    return _SECRET_VARIABLE.search(variable) is not None
-
-
-def passwords_in_urls(text: str) -> set[str]:
-    """Returns the passwords of the URLs in a text, both as they are written and decoded."""
-    return {each for start, end in password_spans(text) for each in (text[start:end], unquote(text[start:end]))}
 
 
 def encode_credentials(url: str) -> str:

@@ -3,6 +3,7 @@
 import sys
 import threading
 from collections.abc import Mapping
+from pathlib import Path
 
 import pytest
 
@@ -40,6 +41,29 @@ def test_password_that_the_supervisor_has_cut_is_not_shown(filler: str) -> None:
     shown = safe_tail(kept, OUTPUT_MAX, is_cut=False)
     assert "Z" not in shown
     assert len(shown) > 0.9 * OUTPUT_MAX
+
+
+def test_long_token_that_the_supervisor_has_cut_is_not_shown() -> None:
+    token = "Z" * 8000
+    shown = safe_tail((token[1:] + "a line\n" * 10_000)[: runner.OUTPUT_MAX], OUTPUT_MAX, [token], is_cut=False)
+    assert "Z" not in shown
+    assert len(shown) > 0.9 * OUTPUT_MAX
+
+
+@pytest.mark.slow
+def test_token_that_arrives_in_two_parts_is_never_shown(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("GITHUB_TOKEN", "Z" * 40)
+    monkeypatch.setattr(subprocesses, "OUTPUT_INTERVAL_S", 0)
+    shown: list[str] = []
+
+    def show(output: Mapping[str, str]) -> None:
+        shown.append(output["stdout"])
+        (tmp_path / "shown").touch()
+
+    script = f"printf 'with {'Z' * 25}'; until [ -e {tmp_path}/shown ]; do sleep 0.05; done; echo {'Z' * 15}"
+    result = subprocesses.run(["sh", "-c", script], "", {}, threading.Event().wait, lambda: TIMEOUT_S, on_output=show)
+    assert shown[0] == "with "
+    assert result.stdout == "with ***\n"
 
 
 def test_known_password_is_masked_before_the_cut() -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from lockd.config.values import ConfigError
+from lockd.known_secrets import in_urls
 from lockd.workflows import own_secrets
 from lockd.workflows.credentials import ServiceCredentials
 from lockd.workflows.event import lookups
@@ -63,8 +64,8 @@ class Settings:
         return {
             *own_secrets.in_environment({name for process in processes for name in process.secrets or ()}),
             *own_secrets.in_settings(self.values),
-            *own_secrets.in_urls(process.hive.uri for process in processes if process.hive),
-            *own_secrets.in_urls(word for process in processes for word in process.command),
+            *in_urls(*(process.hive.uri for process in processes if process.hive)),
+            *in_urls(*(word for process in processes for word in process.command)),
         }
 
 

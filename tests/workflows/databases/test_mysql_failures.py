@@ -73,7 +73,7 @@ def test_mysql_client_program_inherits_no_secrets(monkeypatch, tmp_path):
     client.write_text(f"#!/bin/sh\nexport -p > {tmp_path}/environment\n")
     client.chmod(0o700)
     for name in ("LOCKD_TOKEN", "MYSQL_PWD", "HIVE_PASSWORD", "AWS_SECRET_ACCESS_KEY"):
-        monkeypatch.setenv(name, "hunter2")
+        monkeypatch.setenv(name, "hunter2" * 6)
     monkeypatch.setenv("STAGING_URI", ADDRESS.uri)
     monkeypatch.setenv("PATH", str(tmp_path))
     tools.run(ADDRESS, b"SELECT 1")

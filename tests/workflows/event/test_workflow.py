@@ -178,6 +178,15 @@ def test_command_inherits_only_the_secrets_that_its_process_lists(events, serve,
     assert is_now(events, job, State.COMPLETE).output == {"exit_status": 0, "stdout": f"{seen}\n", "stderr": ""}
 
 
+def test_command_without_secrets_inherits_a_token_that_its_output_does_not_show(events, serve, monkeypatch):
+    monkeypatch.setenv("GITHUB_TOKEN", "Z" * 40)
+    monkeypatch.setenv("SORT_KEY", "name")
+    define(events, "print", "echo ${#GITHUB_TOKEN} $GITHUB_TOKEN by $SORT_KEY", secrets=())
+    serve(events)
+    (job,) = events.submit(EVENT | {"type": "print"})
+    assert is_now(events, job, State.COMPLETE).output == {"exit_status": 0, "stdout": "40 *** by name\n", "stderr": ""}
+
+
 def test_stored_output_of_a_command_has_none_of_the_services_secrets(events, serve, jobs, monkeypatch, tmp_path):
     monkeypatch.setenv("API_KEY", "ZZ-key")
     (tmp_path / "token").write_text("ZZ-token\n")

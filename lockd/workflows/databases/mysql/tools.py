@@ -15,11 +15,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import IO
 
+from lockd.known_secrets import secret_variables
 from lockd.workflows.databases.address import Address
 from lockd.workflows.databases.connections import CONNECT_S, INTERRUPT_TIMEOUT_S, translate_error
 from lockd.workflows.databases.mysql.connection import COPY_SETTINGS, open_session
 from lockd.workflows.databases.waits import Wait, waiting
-from lockd.workflows.passwords import secret_variables
 from lockd.workflows.steps import Failed, TryAgain
 
 CLIENTS = ("mariadb", "mysql")
@@ -31,7 +31,6 @@ OPTION_LINE_MAX = 4000
 
 _ERROR = re.compile(r"ERROR (\d{4})\b")
 _NOISE = re.compile(r"(?m)^(.*\[Warning\]|Warning:|WARNING:|-+$).*\n?")  # Each client warns of the other's options.
-_KEY = re.compile(r"SECRET|TOKEN|CREDENTIAL|KEY$", re.IGNORECASE)  # The client needs no key for any other service.
 _ESCAPES = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t", "\b": "\\b"})
 _PLUGIN_ERRORS = ("Authentication plugin", "Plugin ", "Authentication requires secure connection")
 
@@ -169,7 +168,7 @@ def _program() -> str:
 def _environment() -> dict[str, str]:
     """Returns an environment without secrets, in which the client cannot pick up the service's own credentials."""
     secrets = secret_variables(os.environ)
-    inherited = {name: value for name, value in os.environ.items() if not (name in secrets or _KEY.search(name))}
+    inherited = {name: value for name, value in os.environ.items() if name not in secrets}
     return inherited | {"MYSQL_TEST_LOGIN_FILE": os.devnull}  # MySQL's client reads ~/.mylogin.cnf otherwise.
 
 
