@@ -22,6 +22,8 @@ STOP_WAIT_MIN_S = 10.0
 """The cluster gives a holder this long to confirm that it has stopped, even if its lease ends sooner."""
 NOTE_AFTER_S = 0.5
 """A shorter wait for a holder prints nothing."""
+_REDIS_METADATA = ({"redis"}, {"redis-base64"})
+"""The metadata keys of a hold that was taken through the Redis port, whose modules are slow to import."""
 
 wait_option = click.option(
     "--wait-for-expiry/--now",
@@ -55,15 +57,15 @@ def _is_news(record: logging.LogRecord) -> bool:
 
 def _describe_wait(hold: Holder) -> str:
     """Says what ends the wait for a holder that is told to stop, and how to skip that wait."""
-    if hold.ttl:
-        left = max(STOP_WAIT_MIN_S, hold.lease_remaining)
-        limit = f", or else for its lease to end: until {time_of_day(left)}, in {duration(left)}"
+    owner, left = describe_owner(hold.owner), max(STOP_WAIT_MIN_S, hold.lease_remaining)
+    until, confirming = f"until {time_of_day(left)}, in {duration(left)}", f"{owner} to confirm that it has stopped"
+    if not hold.ttl:
+        wait = f"{confirming}. It has no lease, so there is no time limit"
+    elif set(hold.metadata) in _REDIS_METADATA:
+        wait = f"the TTL of {owner} to end: {until}. A release by a Redis client does not end this wait"
     else:
-        limit = ". It has no lease, so there is no time limit"
-    return (
-        f"Waiting for {describe_owner(hold.owner)} to confirm that it has stopped{limit}.\n"
-        f"If you know that it is dead, press Ctrl-C and run:\n{with_options('--now')}"
-    )
+        wait = f"{confirming}, or else for its lease to end: {until}"
+    return f"Waiting for {wait}.\nIf you know that it is dead, press Ctrl-C and run:\n{with_options('--now')}"
 
 
 def describe_stop(name: str, answer: UnlockAnswer | CancelAnswer) -> str:

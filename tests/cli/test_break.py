@@ -7,6 +7,7 @@ from contextlib import closing, suppress
 
 import pytest
 
+from lockd.redis_port.mapping import to_metadata
 from lockd_client import LockdClient, LockLost
 from tests.cli.command import run
 from tests.cli.running import ENDLESS, is_alive
@@ -88,6 +89,18 @@ def test_lock_of_an_unreachable_holder_passes_on_only_when_its_lease_has_ended(s
     code, _, stderr = finish(breaking)
     assert code == 0, stderr
     assert stderr.endswith("It may still be working, although its lease has ended.\n")
+
+
+@pytest.mark.parametrize("value", [b"text", b"\xff"])
+def test_break_of_a_redis_lock_says_that_it_waits_for_the_ttl(sh, lockd_server, lockd_client, value):
+    hold = lockd_client.lock("a", ttl=600, owner="ann", metadata=dict(to_metadata(value)))
+    hold.acquire()
+    lockd_server.partition(lockd_client)
+    breaking = sh.start(f"{BREAK} --token {hold.token}")
+    assert re.match(r"Waiting for the TTL of ann to end: until [\d:]{8}, in \d+m", read_until(breaking, "Waiting"))
+    eventually(lambda: lockd_server.holders("a")[0].stopping)
+    lockd_server.advance(601)
+    assert finish(breaking)[0] == 0
 
 
 def test_long_wait_for_a_holder_gives_no_advice_for_python(lockd_server, lockd_client, monkeypatch):

@@ -124,19 +124,29 @@ async def start_break(node, name):
     assert (await node.unlock(token=holder.token, force=True, stop_ms=-1)).told_to_stop
 
 
-@pytest.mark.parametrize("timeout", [(), ("EX", 600)])
-async def test_holder_can_check_and_release_a_lock_that_is_being_broken(timeout):
-    releases = [
-        script("release", "k", "v"),
-        ("EVAL", RELEASES[0], 1, "k", "v"),
-        script("extend", "k", "v", 0),
-        ("DEL", "k"),
-        ("PEXPIRE", "k", 0),
-    ]
+WAYS_TO_RELEASE = [
+    script("release", "k", "v"),
+    ("EVAL", RELEASES[0], 1, "k", "v"),
+    script("extend", "k", "v", 0),
+    ("DEL", "k"),
+    ("PEXPIRE", "k", 0),
+]
+WAYS_TO_EXTEND = [
+    script("extend_all", "k", "v", 900_000),
+    script("extend_or_acquire", "k", "v", 900_000),
+    script("add_or_extend", "k", "v", 1000, 0),
+    ("EXPIRE", "k", 900),
+    ("SET", "k", "v", "XX", "EX", 900),
+]
+
+
+async def test_broken_lock_without_a_ttl_can_be_checked_and_released_but_not_extended():
     async with serving() as (node, redis):
-        for release in releases:
-            assert await redis("SET", "k", "v", "NX", *timeout) == "+OK"
+        for release, extension in zip(WAYS_TO_RELEASE, WAYS_TO_EXTEND, strict=True):
+            assert await redis("SET", "k", "v", "NX") == "+OK"
             await start_break(node, "k")
+            assert await redis("GET", "k") == b"v"
+            assert await redis(*extension) in (0, None)
             assert await redis("GET", "k") == b"v"
             assert await redis("EVAL", f"return {GET} == ARGV[1]", 1, "k", "v") == 1
             assert await redis(*script("extend_if_positive", "k", "v", 0)) == 1
@@ -147,44 +157,16 @@ async def test_holder_can_check_and_release_a_lock_that_is_being_broken(timeout)
             assert await redis("EXISTS", "k") == 0
 
 
-@pytest.mark.parametrize(
-    "extension",
-    [
-        script("extend_all", "k", "v", 600_000),
-        script("add_or_extend", "k", "v", 1000, 0),
-        ("EXPIRE", "k", 600),
-        ("SET", "k", "v", "XX", "EX", 600),
-    ],
-)
-async def test_lock_that_is_being_broken_lasts_for_its_ttl_after_a_refused_extension(extension):
+async def test_broken_lock_with_a_ttl_looks_like_someone_elses_to_its_holder():
     async with serving() as (node, redis):
         await redis("SET", "k", "v", "NX", "EX", 600)
         await start_break(node, "k")
-        assert await redis("GET", "k") == b"v"
-        for _ in range(2):  # After that read, programs ignore the result of a plain extension.
-            reply = await redis(*extension)
-            assert reply == 0 if extension[0].startswith("EVAL") else reply.startswith("-REFUSED the lock is being")
-        assert await redis("GET", "k") not in (b"v", None)
-        for release in script("release", "k", "v"), ("DEL", "k"), ("PEXPIRE", "k", 0):
-            assert await redis(*release) == 0
+        checks = [("EVAL", f"return {GET} == ARGV[1]", 1, "k", "v"), script("extend_if_positive", "k", "v", 0)]
+        for command in *checks, *WAYS_TO_RELEASE, *WAYS_TO_EXTEND:
+            assert (await redis("GET", "k")).startswith(b"lockd: held by")
+            assert await redis(*command) in (0, None), command
+        assert 0 < await redis("TTL", "k") <= 600
         assert not (await node.lock("k")).acquired
-
-
-async def test_plain_extension_without_a_read_reports_a_lock_that_is_being_broken_as_gone():
-    async with serving() as (node, redis):
-        await redis("SET", "k", "v", "NX", "EX", 600)
-        await start_break(node, "k")
-        assert [await redis("EXPIRE", "k", 600), await redis("SET", "k", "v", "XX", "EX", 600)] == [0, None]
-        assert await redis("DEL", "k") == 0
-
-
-async def test_lock_without_a_timeout_is_released_even_after_a_break_has_refused_its_extension():
-    async with serving() as (node, redis):
-        await redis("SETNX", "k", "v")
-        await start_break(node, "k")
-        assert await redis("EXPIRE", "k", 600) == 0
-        assert await redis("GET", "k") == b"v"
-        assert await redis(*script("release", "k", "v")) == 1
 
 
 async def test_release_of_one_name_does_not_confirm_the_stop_of_a_whole_set():

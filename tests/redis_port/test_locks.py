@@ -289,17 +289,21 @@ async def test_expire_gives_the_lock_of_a_setnx_its_ttl_even_if_it_is_delayed(mo
 
 
 @pytest.mark.slow
-async def test_release_that_a_break_overtakes_ends_the_break(monkeypatch):
+async def test_release_that_a_break_overtakes_leaves_the_lock_until_its_ttl_ends(monkeypatch):
     async with stopped_clock() as (lockd, redis):
         await redis("SET", "k", "v", "NX", "EX", 60)
         held = HeldCommands(monkeypatch, lockd, c.Release)
         redis.send(*script("release", "k", "v"))
         await held.wait()
         token = lockd.holders("k")[0].token
-        breaking = asyncio.create_task(lockd.async_client().break_hold(token, reason="it hangs", stop_within=5))
+        breaking = asyncio.create_task(lockd.async_client().break_hold(token, reason="it hangs"))
         await async_eventually(lambda: lockd.holders("k")[0].stopping)
         held.deliver()
-        assert [await redis.read(), await redis("SETNX", "k", "w")] == [1, 1]
+        assert [await redis.read(), await redis("SETNX", "k", "w")] == [0, 0]
+        await lockd.advance_async(59)
+        assert await redis("SETNX", "k", "w") == 0
+        await lockd.advance_async(2)
+        assert await redis("SETNX", "k", "w") == 1
         assert await breaking
 
 

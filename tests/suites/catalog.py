@@ -141,7 +141,7 @@ SUITES = [
     Suite(
         "redis-clients",
         "Redis libraries and applications get the same answers as from Redis.",
-        20,
+        25,
         ("tests.suites.redis_clients.run",),
         "--seed",
     ),

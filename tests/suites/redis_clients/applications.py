@@ -33,6 +33,10 @@ class Application:
     clears_locks: bool = False
     """True if a new worker removes the locks that a killed one has left."""
 
+    def start(self, role: str, data_port: int, lock_port: int) -> JsonProcess:
+        arguments = self.program, self.variant, role, data_port, lock_port
+        return JsonProcess([*self.interpreter(), *map(str, arguments)], within=2 * TIMEOUT_S)
+
 
 def _python(variant: str, *requirements: str, **options: bool) -> Application:
     return Application(partial(python, *requirements), HERE / "application.py", variant, **options)
@@ -65,6 +69,10 @@ def compare(application: Application, redis_port: int, lockd_port: int) -> str:
     return f"as with Redis, {len(found)} runs without an overlap"
 
 
+def wait_for(data: redis.Redis, name: str) -> None:
+    assert data.blpop([name], int(2 * TIMEOUT_S)), f"nothing arrived in {name}"
+
+
 def _observe(application: Application, data_port: int, lock_port: int) -> list[Any]:
     """Submits the work twice in each round. Returns the second answer and the held lock's key and TTL for each."""
     seen = []
@@ -74,35 +82,30 @@ def _observe(application: Application, data_port: int, lock_port: int) -> list[A
         data.flushall()
 
         def start(role: str) -> JsonProcess:
-            arguments = application.program, application.variant, role, data_port, lock_port
-            command = [*application.interpreter(), *map(str, arguments)]
-            return stack.enter_context(JsonProcess(command, within=2 * TIMEOUT_S))
+            return stack.enter_context(application.start(role, data_port, lock_port))
 
         def held() -> list[tuple[bytes, int]]:
             ttls: dict[bytes, Any] = {key: locks.ttl(key) for key in locks.scan_iter()}
             return [(key, ttl if ttl < 0 else round(ttl / 600)) for key, ttl in ttls.items()]
 
-        def wait_for(name: str) -> None:
-            assert data.blpop([name], int(2 * TIMEOUT_S)), f"nothing arrived in {name}"
-
         first, second = start("client"), start("client")
         worker = start("worker") if application.has_worker else None
         if application.clears_locks:
             assert worker is not None
-            wait_for("ready")
+            wait_for(data, "ready")
             first.call("submit")
-            wait_for("started")
+            wait_for(data, "started")
             worker.kill()
             assert len(held()) == 1
             start("worker")
-            wait_for("ready")
+            wait_for(data, "ready")
         for _ in range(ROUNDS):
             first.ask("submit")
-            wait_for("started")
+            wait_for(data, "started")
             (lock,) = held()
             seen.append((second.call("submit"), lock))
             data.rpush("gate", 1)
-            wait_for("done")
+            wait_for(data, "done")
             first.answer()
             eventually(lambda: not held())
             first, second = second, first

@@ -1,9 +1,10 @@
-"""Checks the Redis port with unchanged libraries and applications, at full size. It takes about fifteen minutes.
+"""Checks the Redis port with unchanged libraries and applications, at full size. It takes about twenty minutes.
 
 The parts are sequences (random calls of libraries), applications (frameworks with their workers) and scripts (seeded
 changes to lock scripts), which are all compared with a real Redis; failover (each client against each fault of its
-node), contention (20 Redis clients and five `lockd run` loops while leaders fail), pollers (200 of them on a held lock)
-and connections (2,000 to one node).
+node), breaks (of each library's and application's lock, while its connections change nodes), contention (20 Redis
+clients and five `lockd run` loops while leaders fail), pollers (200 of them on a held lock) and connections (2,000 to
+one node).
 """
 
 import argparse
@@ -16,6 +17,11 @@ from pathlib import Path
 from tests.client.adapters.peers import redis_server
 from tests.suites.redis_clients import crowds
 from tests.suites.redis_clients.applications import APPLICATIONS, compare
+from tests.suites.redis_clients.breaks import (
+    application_runs_alone,
+    lock_passes_on_when_its_ttl_ends,
+    release_ends_only_a_lock_without_a_ttl,
+)
 from tests.suites.redis_clients.contention import trial
 from tests.suites.redis_clients.failover import CLIENTS, FAULTS, recoveries
 from tests.suites.redis_clients.libraries import LIBRARIES
@@ -62,6 +68,16 @@ def failover(folder: Path, _seed: int) -> Iterator[str]:
     assert slow == [], f"these took more than {RECOVERY_S} s: {slow}"
 
 
+def breaks(folder: Path, _seed: int) -> Iterator[str]:
+    with running_with_redis(folder) as cluster, redis_server() as real:
+        for name, library in LIBRARIES.items():
+            release_ends_only_a_lock_without_a_ttl(cluster, library, name)
+            took_s = lock_passes_on_when_its_ttl_ends(cluster, library, name)
+            yield f"{name}: no overlap; the rival got the lock after {took_s:.1f} s"
+        for name, application in APPLICATIONS.items():
+            yield f"{name}: no overlap; the lock was ended by {application_runs_alone(cluster, application, real.port)}"
+
+
 def contention(folder: Path, seed: int) -> Iterator[str]:
     yield trial(folder, seed, clients=20, loops=5, locks=5, faults=10, calm_s=1.0)
 
@@ -79,7 +95,8 @@ def connections(folder: Path, _seed: int) -> Iterator[str]:
 
 
 PARTS: dict[str, Callable[[Path, int], Iterator[str]]] = {
-    part.__name__: part for part in (sequences, applications, scripts, failover, contention, pollers, connections)
+    part.__name__: part
+    for part in (sequences, applications, scripts, failover, breaks, contention, pollers, connections)
 }
 
 
