@@ -22,7 +22,7 @@ ANSWERS: dict[methods.Method[Any, Any], Any] = {
         outcome=lockd_pb2.GRANTED, acquired=True, token=100_000, lease_remaining_ms=30_000, clock_ms=CLOCK_MS
     ),
     methods.UNLOCK: lockd_pb2.UnlockResponse(outcome=lockd_pb2.RELEASED, released=True, clock_ms=CLOCK_MS),
-    methods.STATUS: lockd_pb2.StatusResponse(node_id=1, machine_version=13, cluster_id="c" * 16, clock_ms=CLOCK_MS),
+    methods.STATUS: lockd_pb2.StatusResponse(node_id=1, machine_version=14, cluster_id="c" * 16, clock_ms=CLOCK_MS),
 }
 RESULTS = {method.field: {method.field: answer} for method, answer in ANSWERS.items()}
 

@@ -42,7 +42,6 @@ from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
 from lockd.machine.validation import is_period
-from lockd.machine.versions import DECLARATIONS
 from lockd.machine.wants import TREE_MODES
 
 AGENT_BYTES_MAX = 128
@@ -638,10 +637,7 @@ RULES: Mapping[type, Rule] = {
     c.CancelRun: _INTERVENING(check=check_cancel_run, audit=_audit_cancel_run),
     c.SetPause: _INTERVENING(check=check_set_pause, audit=_audit_set_pause),
     c.DeclareJobs: Rule(
-        check=check_declare_jobs,
-        role=Role.LOCK,
-        names=lambda command, _state: [job.name for job in command.jobs],
-        version=DECLARATIONS,
+        check=check_declare_jobs, role=Role.LOCK, names=lambda command, _state: [job.name for job in command.jobs]
     ),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),

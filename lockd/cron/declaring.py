@@ -8,7 +8,7 @@ from lockd.cron.connection import Connection, describe_error, known_jobs
 from lockd.cron.log import Log
 from lockd.cron.timetable import Due, Timetable
 from lockd.wording import counted
-from lockd_client import AsyncLockdClient, InvalidArgument, LimitReached, LockdError, PermissionDenied, Unsupported
+from lockd_client import AsyncLockdClient, InvalidArgument, LimitReached, LockdError, PermissionDenied
 from lockd_client._rpc import runs
 from lockd_client._schedules.cron import CronSchedule, Occurrence
 from lockd_client._schedules.run_spec import KEEP_MAX_S, shortened
@@ -16,8 +16,6 @@ from lockd_client.clock import unix_time
 
 RETRY_S = 60.0
 """The jobs that the cluster has not accepted are declared again after this long."""
-
-_OLDER_NODES = "This needs lockd 0.21 on all nodes, without LOCKD_MAX_MACHINE_VERSION."
 
 
 class Declarer:
@@ -47,8 +45,7 @@ class Declarer:
                 for start in range(0, len(upcoming), runs.DECLARATIONS_MAX):
                     problems |= await _send(client, upcoming[start : start + runs.DECLARATIONS_MAX])
         except LockdError as error:
-            problem = _OLDER_NODES if isinstance(error, Unsupported) else describe_error(error)
-            problems = {due.job.name: problem for due in upcoming}
+            problems = dict.fromkeys((due.job.name for due in upcoming), describe_error(error))
         self._report({due.job.name for due in upcoming}, problems)
         if problems and self._retry is None:
             self._retry = asyncio.get_running_loop().call_later(RETRY_S, self._try_again)

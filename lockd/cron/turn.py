@@ -141,8 +141,6 @@ class Turn:
                 return lock
         except (AlreadyDone, AttemptsExhausted) as refusal:
             self._say(f"skipped {self._key}: {describe_attempt(refusal.record)}")
-            if self._extra_run and refusal.record.paused:
-                self._say("in a pause, --run needs a cluster that is fully upgraded to 0.21. Resume the job first")
         else:
             self._say(await self._explain_timeout(client))
         return None

@@ -2,7 +2,6 @@
 
 import os
 import signal
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from lockd.escape import escaped
@@ -10,24 +9,15 @@ from lockd.supervision.child import NOT_FOUND
 from lockd.wording import actor, timestamp
 
 if TYPE_CHECKING:
-    from lockd_client import Asked, Intervention, RunRecord
+    from lockd_client import Asked, Intervention, PeriodicJob, RunRecord
 
 _WHY_NOT_STARTED = {NOT_FOUND: "command missing", os.EX_USAGE: "redirection refused"}
 """The exit codes with which `lockd run` records that it has not started a scheduled job."""
 
 
-def state_of(record: RunRecord) -> str:
-    """Returns the state that the node gives a run, in words. If an older node gives none, it names a flag."""
-    return in_words(record.state) or next(flags_of(record, "succeeded", "running"), "ended")
-
-
-def in_words(state: str | None) -> str:
-    return (state or "").replace("_", " ")
-
-
-def flags_of(value: object, *names: str) -> Iterator[str]:
-    """Yields the names of those of a value's flags that are true."""
-    return (name for name in names if getattr(value, name))
+def state_of(run_or_job: RunRecord | PeriodicJob) -> str:
+    """Returns the state that the node gives a run or a job, in words."""
+    return (run_or_job.state or "unknown").replace("_", " ")
 
 
 def signal_name(number: int) -> str:

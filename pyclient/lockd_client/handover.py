@@ -161,15 +161,12 @@ class HandoverClient:
         `handovers` is the result of `list_handovers()`. Each database name maps to `success`, `failed` or `in
         progress`.
         """
-        from lockd_client._rpc import release_0_20  # It imports protobuf, which most methods do not need.
-
         summary: dict[str, str] = {}
         for handover in handovers:
             name = _name(str(handover["src_uri"]))
             if handover["contact"] != email or name in summary:
                 continue
-            state = handover.get("state") or release_0_20.handover_state(str(handover.get("current_message", "")))
-            summary[name] = _SUMMARIES.get(state, "in progress")
+            summary[name] = _SUMMARIES.get(handover["state"], "in progress")
             _log.info("Handover %s - %s : %s", handover["handover_token"], name, summary[name])
         return summary
 

@@ -57,7 +57,7 @@ class RunRecord:
             of `every` only until the pause is over.
         state: `running`, `succeeded`, `failed` (also if a pause has skipped its retry), `stopping` (cancelled, but
             still running), `cancelled`, `skipped` (never tried, because of a pause) or `not_yet_run`. It is None if
-            the node is too old to say.
+            a newer node gives a state that this client does not know.
     """
 
     name: str
@@ -122,7 +122,7 @@ class PeriodicJob:
         paused: Whether the job is paused. It is not overdue meanwhile.
         pause: Its latest pause, which may have ended, or None.
         state: The first that applies of `paused`, `overdue`, `not_yet_run`, `stopping`, `cancelled`, `failed`,
-            `running` and `succeeded`. It is None if the node is too old to say.
+            `running` and `succeeded`. It is None if a newer node gives a state that this client does not know.
     """
 
     name: str

@@ -8,7 +8,6 @@ import pytest
 from lockd.cli import main
 from lockd.cli.params import DURATION
 from lockd.durations import parse_units
-from lockd_client._rpc import release_0_20
 from lockd_client.proto import lockd_pb2
 from tests.cli.command import run
 from tests.client.fake_node import FakeNode
@@ -91,8 +90,5 @@ def test_lockd_run_reports_an_invalid_wait_duration_even_if_its_command_uses_the
         ("--lock-delay", "2d", "too long: the cluster allows at most 60 seconds"),
     ],
 )
-def test_duration_out_of_range_is_explained_without_reading_the_nodes_message(
-    lockd_server, monkeypatch, option, value, explanation
-):
-    monkeypatch.setattr(release_0_20, "detail_of", lambda *_: lockd_pb2.ErrorDetail())
+def test_duration_out_of_range_is_explained_with_the_clusters_limits(lockd_server, option, value, explanation):
     assert f"{option} {value} is {explanation}" in run(lockd_server.endpoint, "lock", "a", option, value).stderr

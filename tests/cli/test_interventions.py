@@ -173,17 +173,6 @@ def test_failed_run_is_listed_as_failed_after_a_pause_has_skipped_its_retry(cli,
     assert " paused, failed " in cli("runs jobs").stdout
 
 
-@pytest.mark.usefixtures("failed_job")
-def test_listings_show_the_flags_of_a_node_that_gives_no_states(cli, lockd_client, monkeypatch):
-    lockd_client.run_once("done", every=3600)(lambda: None)()
-    for table in "_RUN_STATES", "_JOB_STATES":
-        monkeypatch.setattr(f"lockd_client._rpc.runs.{table}", {})
-    runs, jobs = cli("runs list"), cli("runs jobs")
-    assert re.findall(r"^(\w+) +\S+ +([a-z]+) ", runs.stdout, re.M) == [("done", "succeeded"), ("job", "ended")]
-    assert re.findall(r"^(\w+) +\S+ +([a-z]+) ", jobs.stdout, re.M) == [("done", "succeeded"), ("job", "failed")]
-    assert "the node is older than 0.21" in runs.stderr
-
-
 def test_report_says_that_it_leaves_out_a_standby_host(cli, lockd_client):
     request(lockd_client, "monday")
     assert "leaves out" not in cli("report").stdout

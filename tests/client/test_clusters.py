@@ -43,7 +43,7 @@ def node(cluster_id: str, *, up: str = "", down: str = "", **fields: Any) -> pb.
 
 
 def old_node() -> pb.StatusResponse:
-    return node(A, machine_version=12, version="0.19.0")
+    return node(A, machine_version=13, version="0.20.0")
 
 
 def restored(cluster_id: str, *ancestors: str, **fields: Any) -> pb.StatusResponse:
@@ -334,9 +334,9 @@ def test_lease_from_a_restored_cluster_is_lost_when_the_client_switches_to_the_o
 # ---- old nodes
 
 
-def test_client_sends_nothing_to_nodes_older_than_0_20_and_names_the_upgrade_step():
+def test_client_sends_nothing_to_nodes_older_than_0_21_and_names_the_upgrade_step():
     world = World(old_node(), old_node(), DOWN)
-    with pytest.raises(Unsupported, match=r"runs lockd 0\.19\.0.*Upgrade the cluster first"):
+    with pytest.raises(Unsupported, match=r"runs lockd 0\.20\.0.*Upgrade the cluster first"):
         world.locks_at()
     assert world.served == []
 

@@ -1,6 +1,7 @@
 """Uses buf to find breaking changes between a release's .proto files and today's."""
 
 import json
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -27,7 +28,7 @@ def image(code: Path, file: Path) -> None:
 
 def broken(released: Path, today: Path) -> Iterator[str]:
     """Yields a sentence for each breaking change between the image `released` and the .proto files in the folder
-    `today`.
+    `today`. Its subject is the field, if there is one, so that a step in the changelog does not excuse the whole file.
     """
     found = {
         category: list(map(json.loads, _buf(today, "breaking", "--against", str(released.resolve()), rules=category)))
@@ -36,7 +37,8 @@ def broken(released: Path, today: Path) -> Iterator[str]:
     for file, (category, whom) in FILES.items():
         for each in found[category]:
             if Path(each.get("path", "")).name == file:
-                yield f"`{file}`: {each['message']} This concerns {whom}."
+                subject = " ".join([file, *re.findall(r'with name "(\w+)"', each["message"])[:1]])
+                yield f"`{subject}`: {each['message']} This concerns {whom}."
     yield from (f"A `.proto` file is gone: {each['message']}" for each in found["FILE"] if "path" not in each)
 
 

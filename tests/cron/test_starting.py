@@ -19,7 +19,7 @@ from lockd.cron.comment import parse_comment
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.timetable import Due
 from lockd.cron.turn import NOT_RUN, Services, Turn
-from lockd_client import AsyncLockdClient, Mode, OutcomeUnknown, Unavailable, Unsupported
+from lockd_client import AsyncLockdClient, Mode, OutcomeUnknown, Unavailable
 from lockd_client._schedules.cron import checked_cron
 from lockd_client.aio_locks import AsyncLock
 from lockd_client.clock import unix_time
@@ -245,7 +245,7 @@ async def test_shutdown_during_the_handover_lets_the_run_start_and_passes_each_s
 # ---- failed starts
 
 
-@pytest.mark.parametrize("refusal", [None, False, Unsupported()], ids=["recorded", "not recorded", "older cluster"])
+@pytest.mark.parametrize("refusal", [None, False, Unavailable()], ids=["recorded", "not recorded", "cluster is down"])
 async def test_failed_starts_use_up_no_attempts(host, monkeypatch, refusal):
     if refusal is not None:
         monkeypatch.setattr(host.client, "record_failure", AsyncMock(side_effect=[refusal] * 2))

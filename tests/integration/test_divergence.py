@@ -18,12 +18,6 @@ pytestmark = pytest.mark.slow
 OUTVOTED = "The state of node 1 has diverged from that of the majority"
 
 
-@pytest.fixture(autouse=True)
-def ignore_phrases(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes the commands rely on the verdicts that the nodes send."""
-    monkeypatch.setattr("lockd_client._rpc.release_0_20.verdict_of", lambda _problem: "")
-
-
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     with running(tmp_path, settings={"compact_entries": 100}) as cluster:

@@ -1,11 +1,13 @@
 """Tests declaring scheduled jobs over gRPC and HTTP: their listing, their permissions and their limits."""
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from lockd.machine.constants import DAY_MS, DECLARATIONS_MAX
-from lockd.machine.versions import DECLARATIONS
+from lockd.access.rules import RULES
+from lockd.machine.commands import DeclareJobs
+from lockd.machine.constants import DAY_MS, DECLARATIONS_MAX, VERSION
 from lockd_client._rpc import runs
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
@@ -27,7 +29,7 @@ async def test_declared_job_is_listed_with_its_next_time_and_has_metrics():
         (listed,) = (await http.get("/v1/periodic-jobs")).json()["jobs"]
         metrics = (await http.get("/metrics")).text
     assert (listed["state"], listed["schedule"], listed["dueUnixMs"]) == ("JOB_NOT_YET_RUN", "@daily", str(DUE_UNIX_MS))
-    assert (listed["lastAttempt"]["attempts"], listed["lastAttempt"]["schedule"]) == ("0", "not yet run")
+    assert (listed["lastAttempt"]["attempts"], listed["lastAttempt"]["schedule"]) == ("0", "")
     assert 'lockd_periodic_job_failed{name="db/team/a"} 0.0' in metrics
 
 
@@ -75,7 +77,8 @@ async def test_new_jobs_cannot_take_the_memory_that_is_kept_for_runs():
         assert (await node.call("Lock", name="b", **DAILY)).outcome == pb.GRANTED
 
 
-async def test_declaration_is_refused_while_the_version_is_held_back():
-    async with running(max_machine_version=DECLARATIONS - 1) as node:
+async def test_command_is_refused_until_the_machine_version_of_its_rule_is_in_force(monkeypatch):
+    monkeypatch.setitem(RULES, DeclareJobs, replace(RULES[DeclareJobs], version=VERSION + 1))
+    async with running() as node:
         assert (await refused(node, "DeclareJobs", jobs=[job()])).reason == "OLDER_NODES"
         assert not (await node.call("ListPeriodicJobs")).jobs

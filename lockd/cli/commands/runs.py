@@ -20,7 +20,7 @@ from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, combined, output_option, yes_option
 from lockd.cli.output.hints import WHY, command_line, note_more, note_wildcard, see
 from lockd.cli.output.locks import SHARED, describe_holder
-from lockd.cli.output.runs import cancel_line, describe_repeating, note_missing_states, state_of_job
+from lockd.cli.output.runs import cancel_line, describe_repeating, state_of_job
 from lockd.cli.output.terminal import confirm, is_terminal, print_json, print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
 from lockd.cli.params import DURATION, NAME, TEXT
@@ -77,7 +77,6 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
             last_resort=("OWNER",),
             spare=("EXPIRES IN", "TOOK"),
         )
-        note_missing_states(records)
     else:
         print_stderr("there are no matching run records" if prefix else "there are no run records")
         note_wildcard(prefix, "runs list")
@@ -108,7 +107,6 @@ def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster) -> N
         print_table(
             _JOB_HEADINGS, rows, flexible=("REASON", "NAME", "BY"), last_resort=("SCHEDULE",), spare=("BY", "ATTEMPTS")
         )
-        note_missing_states(jobs)
     else:
         print_stderr("there are no matching scheduled jobs" if prefix else "there are no scheduled jobs")
         note_wildcard(prefix, "runs jobs")

@@ -1,33 +1,19 @@
 """Describes scheduled jobs, and suggests commands for run records."""
 
-from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from lockd.cli.output.hints import WHY, command_line
-from lockd.cli.output.terminal import print_stderr
 from lockd.cli.output.text import shell_word
-from lockd.run.descriptions import flags_of, in_words, state_of
+from lockd.run.descriptions import state_of
 
 if TYPE_CHECKING:
     from lockd_client import Holder, PeriodicJob, RunRecord
 
 
 def state_of_job(job: PeriodicJob) -> str:
-    """Returns the state of a job and, if that adds anything, of its last attempt, as in `overdue, running`.
-
-    If an older node gives no state, this names the flags that it has set.
-    """
-    own = [in_words(job.state)] if job.state else list(flags_of(job, "paused", "overdue", "failed"))
-    last = state_of(job.last_attempt)
-    return ", ".join(own if own and last in (*own, "succeeded", "ended") else [*own, last])
-
-
-def note_missing_states(found: Iterable[RunRecord | PeriodicJob]) -> None:
-    if any(each.state is None for each in found):
-        print_stderr(
-            "lockd: note: the node is older than 0.21, so STATE does not tell failed, cancelled and skipped runs "
-            "apart. REASON does."
-        )
+    """Returns the state of a job and, if that adds anything, of its last attempt, as in `overdue, running`."""
+    own, last = state_of(job), state_of(job.last_attempt)
+    return own if last in (own, "succeeded") else f"{own}, {last}"
 
 
 def describe_repeating(record: RunRecord) -> str:

@@ -5,7 +5,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 UNDECIDED = "the nodes cannot decide which state is right"
-"""Describes a divergence that an operator has to resolve. Release 0.20 looks for these words."""
+"""Describes a divergence that an operator has to resolve."""
 
 
 class ProblemKind(StrEnum):

@@ -473,7 +473,6 @@ def get_response(outcome: o.LockState, clock_ms: int) -> Fields:
         "holders": held,
         "waiters": queued,
         "next": rest,
-        "splits_locks": True,
         "holders_count": outcome.holders_count,
         "waiters_count": outcome.waiters_count,
         "size": outcome.size,
@@ -491,7 +490,7 @@ def list_response(outcome: o.HoldPage, clock_ms: int) -> Fields:
         locks[hold.name][0].append(hold)
     for wait in outcome.waiters:
         locks[wait.name][1].append(wait)
-    page: Fields = {"holders": [], "waiters": [], "splits_locks": True, "clock_ms": clock_ms}
+    page: Fields = {"holders": [], "waiters": [], "clock_ms": clock_ms}
     size, last = 0, ""
     for name in sorted(locks):
         has_more = outcome.has_more and name == outcome.next

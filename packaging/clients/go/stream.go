@@ -262,8 +262,8 @@ func failureIn(result *lockdpb.Result) *failure {
 	if err := result.GetError(); err != nil {
 		return failureOf(codes.Code(err.Code), err.Reason, err.Message)
 	}
-	if report := result.GetStatus(); report != nil && report.MachineVersion < 13 {
-		message := "the node is older than lockd 0.20: upgrade the cluster first"
+	if report := result.GetStatus(); report != nil && report.MachineVersion < 14 {
+		message := "the node is older than lockd 0.21: upgrade the cluster first"
 		return unanswered(message, false)
 	} else if report != nil && !isReady(report) {
 		return failureOf(codes.Unavailable, "NO_LEADER", "the node knows no leader")

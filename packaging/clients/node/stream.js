@@ -169,8 +169,8 @@ function isReady(status) {
 }
 
 function failureIn({ error, status }) {
-  if (status?.machine_version < 13) {
-    return new Failure('the node is older than lockd 0.20: upgrade the cluster first')
+  if (status?.machine_version < 14) {
+    return new Failure('the node is older than lockd 0.21: upgrade the cluster first')
   }
   if (status && !isReady(status)) return new Failure('the node knows no leader', { reason: 'NO_LEADER' })
   if (!error) return undefined

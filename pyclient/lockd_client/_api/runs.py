@@ -361,7 +361,6 @@ class _Runs:
 
         Raises:
             InvalidArgument: No key was given, and several runs overlap.
-            Unsupported: Some nodes run a release before 0.20.
         """
         return self._transport.run(runs.cancel_run(name, key, reason, owner, now=now))
 
@@ -378,9 +377,6 @@ class _Runs:
             duration: How many seconds from now the pause lasts. It replaces any current pause.
             reason: Why the job is paused. Its callers see this.
             owner: A label for whoever pauses it. The default is `user@host:pid`.
-
-        Raises:
-            Unsupported: Some nodes run a release before 0.20.
         """
         return self._transport.run(runs.pause_job(name, duration, reason, owner))
 

@@ -12,7 +12,7 @@ from lockd_client._rpc.retry import MISMATCH, NO_LEADER, OLDER_NODES, Failure
 from lockd_client.errors import ClusterMismatch, LockdError, SessionLost, Unavailable
 from lockd_client.proto import lockapi_pb2, lockd_pb2
 
-OLDEST_VERSION = 13
+OLDEST_VERSION = 14
 """A node must support this machine version. An older one would ignore parts of some requests without saying so."""
 
 _LOCAL_ANSWERS: dict[methods.Method[Any, Any], Any] = {
@@ -50,7 +50,7 @@ class ClusterSurvey:
         """Returns why a node must not be used, or None if it belongs to the client's cluster."""
         if status.machine_version < OLDEST_VERSION:
             details = (
-                f"the node runs lockd {status.version}, and this client needs 0.20 or newer. Upgrade the cluster "
+                f"the node runs lockd {status.version}, and this client needs 0.21 or newer. Upgrade the cluster "
                 "first (docs/operations/upgrading.md#upgrading-an-older-cluster)"
             )
             return Failure(endpoint=endpoint, code="FAILED_PRECONDITION", reason=OLDER_NODES, details=details)

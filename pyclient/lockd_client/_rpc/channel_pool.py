@@ -12,7 +12,6 @@ from lockd_client._config.endpoints import DEFAULT_PORT
 from lockd_client._grpc.calls import Cause, GrpcCall, Metadata, Status
 from lockd_client._grpc.channel import Channel
 from lockd_client._grpc.tls import Pem
-from lockd_client._rpc import release_0_20
 from lockd_client._rpc.credentials import WEAKNESSES, Credentials
 from lockd_client._rpc.retry import RECONNECT, Failure
 from lockd_client._runtime import greenlets, poller, process
@@ -265,19 +264,19 @@ def failure_of(endpoint: str, status: Status, pem: Pem | None) -> Failure:
         code=status.code,
         reason=reason,
         details=details,
-        detail=_sent_detail(status) or release_0_20.detail_of(reason, details),
+        detail=_sent_detail(status),
         cause=cause,
         sent=status.sent,
         give_up_after=give_up_after,
     )
 
 
-def _sent_detail(status: Status) -> ErrorDetail | None:
-    """Returns the detail in a call's trailers, or None if it has no valid one."""
+def _sent_detail(status: Status) -> ErrorDetail:
+    """Returns the detail in a call's trailers, or an empty one if it has no valid one."""
     try:  # gRPC sends binary metadata in base64, usually without the padding.
         return ErrorDetail.FromString(binascii.a2b_base64(status.trailers[b"lockd-detail-bin"] + b"=="))
     except KeyError, binascii.Error, DecodeError:
-        return None
+        return ErrorDetail()
 
 
 def ended(endpoint: str) -> Failure:

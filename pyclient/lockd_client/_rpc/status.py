@@ -1,6 +1,6 @@
 """Builds the call for a node's status, and converts its response."""
 
-from lockd_client._rpc import methods, release_0_20
+from lockd_client._rpc import methods
 from lockd_client._rpc.calls import Call
 from lockd_client.cluster import Member, Peer, Problem, Quota, QuotaBound, Status
 from lockd_client.proto import lockd_pb2
@@ -48,7 +48,7 @@ def status_of(message: lockd_pb2.StatusResponse) -> Status:
         members=tuple(map(_member, message.members)),
         members_settled=message.members_settled,
         members_complaint=message.members_complaint,
-        extra_node_id=message.extra_node_id or release_0_20.extra_node_of(message),
+        extra_node_id=message.extra_node_id,
         quotas=tuple(map(quota_of, message.quotas)),
         cluster_id=message.cluster_id,
         restored_from=tuple(message.restored_from),
@@ -86,8 +86,7 @@ def _member(message: lockd_pb2.Member) -> Member:
 
 
 def _problem(message: lockd_pb2.Problem) -> Problem:
-    verdict = message.verdict or release_0_20.verdict_of(message)
-    return Problem(kind=message.kind, node_id=message.node_id, message=message.message, verdict=verdict)
+    return Problem(kind=message.kind, node_id=message.node_id, message=message.message, verdict=message.verdict)
 
 
 def quota_of(message: lockd_pb2.Quota) -> Quota:

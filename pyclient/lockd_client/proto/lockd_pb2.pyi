@@ -1026,7 +1026,7 @@ class GetRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., limit: _Optional[int] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., after: _Optional[str] = ...) -> None: ...
 
 class GetResponse(_message.Message):
-    __slots__ = ("holders", "waiters", "holders_count", "waiters_count", "delayed_until_ms", "clock_ms", "staleness", "size", "slots_held", "slots_reserved", "next", "splits_locks")
+    __slots__ = ("holders", "waiters", "holders_count", "waiters_count", "delayed_until_ms", "clock_ms", "staleness", "size", "slots_held", "slots_reserved", "next")
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     HOLDERS_COUNT_FIELD_NUMBER: _ClassVar[int]
@@ -1038,7 +1038,6 @@ class GetResponse(_message.Message):
     SLOTS_HELD_FIELD_NUMBER: _ClassVar[int]
     SLOTS_RESERVED_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
-    SPLITS_LOCKS_FIELD_NUMBER: _ClassVar[int]
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     waiters: _containers.RepeatedCompositeFieldContainer[Waiter]
     holders_count: int
@@ -1050,8 +1049,7 @@ class GetResponse(_message.Message):
     slots_held: int
     slots_reserved: int
     next: str
-    splits_locks: bool
-    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., slots_reserved: _Optional[int] = ..., next: _Optional[str] = ..., splits_locks: _Optional[bool] = ...) -> None: ...
+    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., holders_count: _Optional[int] = ..., waiters_count: _Optional[int] = ..., delayed_until_ms: _Optional[int] = ..., clock_ms: _Optional[int] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., size: _Optional[int] = ..., slots_held: _Optional[int] = ..., slots_reserved: _Optional[int] = ..., next: _Optional[str] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("prefix", "after", "limit", "owner", "mode", "with_waiters", "consistency", "token")
@@ -1074,20 +1072,18 @@ class ListRequest(_message.Message):
     def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[ModeFilter, str]] = ..., with_waiters: _Optional[bool] = ..., consistency: _Optional[_Union[Consistency, str]] = ..., token: _Optional[int] = ...) -> None: ...
 
 class ListResponse(_message.Message):
-    __slots__ = ("holders", "next", "clock_ms", "waiters", "staleness", "splits_locks")
+    __slots__ = ("holders", "next", "clock_ms", "waiters", "staleness")
     HOLDERS_FIELD_NUMBER: _ClassVar[int]
     NEXT_FIELD_NUMBER: _ClassVar[int]
     CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     WAITERS_FIELD_NUMBER: _ClassVar[int]
     STALENESS_FIELD_NUMBER: _ClassVar[int]
-    SPLITS_LOCKS_FIELD_NUMBER: _ClassVar[int]
     holders: _containers.RepeatedCompositeFieldContainer[Holder]
     next: str
     clock_ms: int
     waiters: _containers.RepeatedCompositeFieldContainer[Waiter]
     staleness: Staleness
-    splits_locks: bool
-    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ..., splits_locks: _Optional[bool] = ...) -> None: ...
+    def __init__(self, holders: _Optional[_Iterable[_Union[Holder, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ..., waiters: _Optional[_Iterable[_Union[Waiter, _Mapping]]] = ..., staleness: _Optional[_Union[Staleness, _Mapping]] = ...) -> None: ...
 
 class RenewRequest(_message.Message):
     __slots__ = ("token", "ttl_ms", "finished", "failure", "failure_code", "is_final")

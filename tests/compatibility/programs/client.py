@@ -1,4 +1,4 @@
-"""Uses everything that the manual of release 0.20 offers in the Python clients. ../README.md says when it may change.
+"""Uses everything that the manual of release 0.21 offers in the Python clients. ../README.md says when it may change.
 
     python client.py ENDPOINT CACERT TOKEN_FILE
 
@@ -117,7 +117,9 @@ async def use(client: Any, prefix: str) -> None:
     await use_releases_without_waiting(client, f"{prefix}/quick")
     await use_threads(client, f"{prefix}/thread")
     assert client.cluster_id == (await settled(client.status())).cluster_id
-    assert (await settled(client.report(prefix, limit=3))).totals.holds > 0
+    report = await settled(client.report(prefix, limit=3))
+    assert report.totals.holds > 0
+    assert report.standby_waits == 0
 
     events = await first(client.watch(prefix, from_revision=revision + 1), 4)
     assert [event.kind for event in events] == [EventKind.GRANTED, EventKind.RELEASED] * 2
@@ -376,12 +378,16 @@ async def use_interventions(client: Any, name: str) -> None:
         await settled(run("@yearly"))
     answer = await settled(client.cancel_run(name, reason="wrong input", owner="bob"))
     assert (answer.cancelled, answer.record.cancelled.reason) == (True, "wrong input")
-    with raises(lockd_client.AttemptsExhausted):
+    with raises(lockd_client.AttemptsExhausted) as caught:
         await settled(run("@yearly"))
+    assert caught[0].record.state == "cancelled"
+    revision = (await settled(client.status())).revision
     assert await settled(client.forget_run(name, answer.record.key)) is True
+    (undone,) = await first(client.watch(name, from_revision=revision + 1), 1)
+    assert undone.kind == EventKind.UNCANCELLED
 
     job = await settled(client.pause_job(name, timedelta(hours=2), reason="repairs"))
-    assert (job.paused, job.pause.reason) == (True, "repairs")
+    assert (job.paused, job.state, job.pause.reason) == (True, "paused", "repairs")
     with raises(lockd_client.AttemptsExhausted):
         await settled(run("@yearly"))
     assert [await settled(client.resume_job(name)) for _ in range(2)] == [True, False]

@@ -1,4 +1,4 @@
-"""Uses the commands, exit codes and JSON fields in the manual of release 0.20. ../README.md says when it may change.
+"""Uses the commands, exit codes and JSON fields in the manual of release 0.21. ../README.md says when it may change.
 
     python commands.py ENDPOINT CACERT TOKEN_FILE
 
@@ -14,6 +14,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -26,8 +27,8 @@ RELEASE = "name token released outcome holders"
 EVENT = "revision kind wants clock_ms token owner session_id reason by by_identity by_credential"
 HISTORY = """name mode others token owner session_id reason began lasted waited end why by by_identity by_credential
     key attempt succeeded refused"""
-RUN = "name key succeeded running attempts token owner identity began ended expires_in every"
-JOB = "name every last_attempt last_success overdue_at overdue"
+RUN = "name key succeeded running attempts token owner identity began ended expires_in every state"
+JOB = "name every last_attempt last_success overdue_at overdue state"
 SAVED = "file bytes machine taken_unix_ms nodes is_complete locks waiters leases tokens records"
 TOKEN = "id name role prefixes created_ms created_by"
 STATUS = "endpoint node_id version commit role leader_id term clock_ms commit_index applied_index held_locks peers"
@@ -174,6 +175,7 @@ def hold_a_job_back() -> None:
     yearly = ("run", "cron/report", "--cron", "@yearly", "--")
     lockd(*yearly, "sh", "-c", "exit 3", ends_with=3)
     lockd("runs", "cancel", "cron/report", "--reason", "its query hangs", "--yes")
+    assert asked("runs", "runs", "list", "cron/report")["runs"][0]["state"] == "cancelled"
     lockd(*yearly, "true", ends_with=1)
     lockd("runs", "forget", "--prefix", "cron/report")
     lockd("runs", "pause", "cron/report", "--for", "2h", "--reason", "database repairs")
@@ -200,8 +202,17 @@ def run_a_crontab(folder: Path) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as cron:
         assert cron.stdout is not None
         assert cron.stdout.readline()
+        while not (jobs := asked("jobs", "runs", "jobs", "crontab/")["jobs"]) and cron.poll() is None:
+            time.sleep(0.05)
         cron.terminate()
         assert cron.wait() == 0
+    assert (jobs[0]["state"], jobs[0]["last_attempt"]["attempts"]) == ("not_yet_run", 0)
+    lockd("runs", "pause", "crontab/dump", "--for", "2h", "--reason", "database repairs")
+    subprocess.run(
+        [sys.executable, "-m", "lockd", "cron", str(crontab), "--run", "crontab/dump"], check=True, capture_output=True
+    )
+    (job,) = asked("jobs", "runs", "jobs", "crontab/")["jobs"]
+    assert (job["state"], job["last_attempt"]["state"]) == ("paused", "succeeded")
 
 
 def break_locks() -> None:
@@ -340,9 +351,8 @@ def main(endpoint: str, cacert: str, token_file: str) -> None:
         use_modes()
         run_once(folder)
         run_on_a_schedule()
-        if release(lockd("--version").split()[1]) >= [0, 20]:
-            hold_a_job_back()
-            renew()
+        hold_a_job_back()
+        renew()
         run_a_crontab(folder)
         break_locks()
         watch()

@@ -1,4 +1,4 @@
-"""Uses the adapters and fences in the manual of release 0.20. ../README.md says when it may change.
+"""Uses the adapters and fences in the manual of release 0.21. ../README.md says when it may change.
 
     python dropins.py ENDPOINT FOLDER hold    takes locks, says so, and holds them until stdin ends
     python dropins.py ENDPOINT FOLDER meet    checks that the other process's locks and marks keep it out

@@ -11,8 +11,9 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 from lockd.machine.constants import VERSION
@@ -32,7 +33,7 @@ NAMESPACES = [*OWN_NETWORK, "--mount", "--pid", "--fork", "--kill-child", "--mou
 SWITCH = "ln -sf /opt/lockd-{}/bin/lockd /usr/local/bin/lockd"
 DIES_WITH_PARENT = ["setpriv", "--pdeathsig", "KILL"]
 
-RELEASE_0_12, RELEASE_0_19 = "e25587a5", "8931b8d0"
+RELEASE_0_12, RELEASE_0_20 = "e25587a5", "f9e45a59"
 
 
 def set_up_cluster(machines: Machines) -> None:
@@ -161,9 +162,9 @@ def upgrade(folder: Path, rotations: int, *, rewrite: bool) -> Page:
     return page
 
 
-def old_cluster(commit: str, folder: Path, _rotations: int, *, rewrite: bool, is_rolling: bool = False) -> Page:
-    """Upgrades a cluster that is older than the previous release, either in one step or through that release."""
-    commits = {"OLD": commit, "PREVIOUS": NEWEST}
+def old_cluster(commit: str, folder: Path, _rotations: int, *, rewrite: bool, through: Sequence[str] = ()) -> Page:
+    """Upgrades a cluster that is older than the previous release, either in one step or through these commits."""
+    commits = {"OLD": commit, **{each: each for each in through}}
     releases = {name: [*as_released(unpack_code(each, folder / each)), *LOCKD] for name, each in commits.items()}
     machines = Machines(folder, HOSTS, {CURRENT: LOCKD, **releases}, active="OLD", columns=120)
     page = Page(DOCS / "operations/upgrading.md", machines, rewrite=rewrite)
@@ -176,10 +177,10 @@ def old_cluster(commit: str, folder: Path, _rotations: int, *, rewrite: bool, is
     set_up_cluster(machines)
     (token,) = tokens()
     machines.run(SWITCH.format(CURRENT))
-    assert "older than 0.20" in machines.run("lockd status --cluster cluster.yml 2>&1")
-    if is_rolling:
-        for host in HOSTS:
-            machines.run(f"{SWITCH.format('PREVIOUS')} && systemctl restart lockd", host)
+    assert "older than 0.21" in machines.run("lockd status --cluster cluster.yml 2>&1")
+    if through:
+        for release, host in product(through, HOSTS):
+            machines.run(f"{SWITCH.format(release)} && systemctl restart lockd", host)
             machines.run(f"lockd status --wait {TIMEOUT_S} --cluster cluster.yml")
         page.follow("upgrade")
     else:
@@ -196,9 +197,9 @@ SCENARIOS: dict[str, Callable[..., Page]] = {
     "kubernetes": kubernetes,
     "upgrade": upgrade,
     "upgrade-0.12": partial(old_cluster, RELEASE_0_12),
-    "upgrade-0.19": partial(old_cluster, RELEASE_0_19),
-    "upgrade-0.12-rolling": partial(old_cluster, RELEASE_0_12, is_rolling=True),
-    "upgrade-0.19-rolling": partial(old_cluster, RELEASE_0_19, is_rolling=True),
+    "upgrade-0.20": partial(old_cluster, RELEASE_0_20),
+    "upgrade-0.12-rolling": partial(old_cluster, RELEASE_0_12, through=[RELEASE_0_20, NEWEST]),
+    "upgrade-0.20-rolling": partial(old_cluster, RELEASE_0_20, through=[NEWEST]),
 }
 
 

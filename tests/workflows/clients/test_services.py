@@ -232,26 +232,32 @@ def test_an_invalid_handover_is_refused_at_once(changed: dict[str, Any], reason:
 
 
 def test_handover_summary_email_has_only_the_latest_handover_of_each_database(caplog: pytest.LogCaptureFixture) -> None:
-    def handover(name: str, message: str, contact: str = "ada@example.org") -> dict[str, str]:
+    def handover(name: str, state: str, contact: str = "ada@example.org") -> dict[str, str]:
         uri = f"mysql://u@db1:3306/{name}" if name != "d" else "sqlite:////srv/d.db"
-        return {"src_uri": uri, "contact": contact, "current_message": message, "handover_token": "t"}
+        return {
+            "src_uri": uri,
+            "contact": contact,
+            "state": state,
+            "current_message": "A retry failed",
+            "handover_token": "t",
+        }
 
     handovers = [
-        handover("a", "Handover successful: done"),
-        handover("a", "Handover failed: before"),
-        handover("b", "datachecks found problems"),
-        handover("c", "Copying"),
-        handover("c", "Handover successful", "eve@example.org"),
-        handover("e", "Handover successful", "eve@example.org"),
-        handover("d", "Copying"),
+        handover("a", "SUCCEEDED"),
+        handover("a", "FAILED"),
+        handover("b", "FAILED"),
+        handover("c", "RETRYING"),
+        handover("c", "SUCCEEDED", "eve@example.org"),
+        handover("e", "SUCCEEDED", "eve@example.org"),
+        handover("d", "CANCELLED"),
     ]
     with caplog.at_level("INFO"):
         summary = HandoverClient().handover_summary_email(handovers, "ada@example.org")
-    assert summary == {"a": "success", "b": "failed", "c": "in progress", "d": "in progress"}
+    assert summary == {"a": "success", "b": "failed", "c": "in progress", "d": "failed"}
     assert "Handover t - a : success" in caplog.messages
     with caplog.at_level("INFO"):
         HandoverClient().print_handover_detail({**handovers[0], "report_time": "2026-12-18T05:00:00.123"})
-    assert "Handover successful: done on 2026-12-18 05:00" in caplog.text
+    assert "A retry failed on 2026-12-18 05:00" in caplog.text
 
 
 def test_handover_client_does_not_log_the_database_password(server: Server, caplog: pytest.LogCaptureFixture) -> None:

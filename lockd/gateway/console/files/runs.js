@@ -5,8 +5,8 @@ import { badge } from "./badges.js";
 import { h, said } from "./dom.js";
 import { actor } from "./spans.js";
 
-/** Returns the state that the node gives a run or a job, in words. An older node behind a load balancer gives none. */
-export const stateOf = ({ state }) => state?.replace(/^[A-Z]+_/, "").replaceAll("_", " ").toLowerCase() ?? "unknown";
+/** Returns the state that the node gives a run or a job, in words. */
+export const stateOf = ({ state }) => state.replace(/^[A-Z]+_/, "").replaceAll("_", " ").toLowerCase();
 
 export const stateBadge = (runOrJob) => badge(stateOf(runOrJob));
 

@@ -41,8 +41,8 @@ final class Failure extends Exception {
 
     /** Returns the failure that a result reports, or null. */
     static Failure in(Result result) {
-        if (result.hasStatus() && result.getStatus().getMachineVersion() < 13) {
-            return new Failure("the node is older than lockd 0.20: upgrade the cluster first", false);
+        if (result.hasStatus() && result.getStatus().getMachineVersion() < 14) {
+            return new Failure("the node is older than lockd 0.21: upgrade the cluster first", false);
         }
         if (result.hasStatus() && !Stream.isReady(result.getStatus())) {
             return new Failure("the node knows no leader", false);
