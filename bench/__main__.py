@@ -15,7 +15,6 @@ BENCHMARKS = {
     "single-calls": "How well concurrent unary calls share log entries. About 4 minutes.",
     "capacity": "Thousands of idle and waiting clients. About 6 minutes.",
     "many-locks": "Holding and expiring 100,000 locks. About 2 minutes.",
-    "long-lists": "Reading 5,000 holders and waiters of one lock through each interface. About 1 minute.",
     "job-arrays": "Job arrays of 10,000 beside an unrelated client. About 1 minute.",
     "greedy": "How much a greedy caller slows down another. About 2 minutes.",
     "overload": "How often a lock changes hands when it has too many requests. About 8 minutes.",
@@ -23,10 +22,6 @@ BENCHMARKS = {
     "backups": "A backup of very many locks.",
     "startup": "The time that `lockd run x -- true` takes.",
     "crontab": "The start and the memory of 50 jobs that are due at once. About 2 minutes.",
-    "cron-start": "The CPU time for `lockd cron` to start with 1,000 jobs, beside release 0.20. About 3 minutes.",
-    "event-backlog": "The event service with 1,000 jobs in eHive and 10,000 queued. About 7 minutes.",
-    "job-lists": "Lists of jobs in histories of 1,000 and 100,000. About 1 minute.",
-    "service-start": "Restarts of the workflow services with 180,000 finished jobs. About 2 minutes.",
     "handovers": "Whole handovers beside `mysqldump | mysql`, mydumper and `sqlite3`. About 25 minutes.",
 }
 """What each benchmark measures. Its module has the same name, with underscores."""

@@ -164,35 +164,8 @@ def test_startup_benchmark_compares_lockd_run_with_a_baseline():
 
 
 @pytest.mark.long_bench
-def test_event_backlog_benchmark_prints_its_table(tmp_path):
-    few = ("--in-ehive", "2", "--queued", "10", "--settle", "0", "--seconds", "0.1")
-    table = rows(printed("event_backlog", *few, "--folder", str(tmp_path)))
-    assert int(table["threads"][0]) > 2
-    assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.long_bench
-def test_service_start_benchmark_prints_its_table():
-    table = rows(printed("service_start", "--jobs", "100", "--rounds", "1"))
-    assert all(float(table[kind][2]) > 0 for kind in ("event", "handover"))
-
-
-@pytest.mark.long_bench
-def test_job_lists_benchmark_prints_its_table():
-    table = rows(printed("job_lists", "--jobs", "1000", "--rounds", "1"))
-    assert all(float(cell) > 0 for cell in table["a process's failed jobs"])
-
-
-@pytest.mark.long_bench
 def test_crontab_benchmark_prints_its_table():
     assert len(rows(printed("crontab", "--jobs", "2", "--rounds", "1"))) > 2
-
-
-@pytest.mark.long_bench
-@pytest.mark.linux
-def test_cron_start_benchmark_prints_a_ratio_to_its_baseline():
-    table = rows(printed("cron_start", "--jobs", "2", "--rounds", "1", "--baseline", "HEAD"))
-    assert float(table["2 jobs, with records: lockd cron"][2]) > 0
 
 
 @pytest.mark.long_bench
@@ -230,10 +203,3 @@ def test_frozen_leader_benchmark_prints_its_table():
 def test_handover_benchmark_prints_a_ratio_to_its_baseline():
     few = ("--shape", "sqlite-wal", "--scale", "0.002", "--rounds", "1", "--baseline", "HEAD")
     assert float(rows(printed("handovers", *few))["sqlite-wal, HEAD"][2]) > 0
-
-
-@pytest.mark.long_bench
-def test_long_lists_benchmark_prints_its_table(tmp_path):
-    table = rows(printed("long_lists", "--count", "30", "--folder", str(tmp_path)))
-    assert table["gRPC Get"][0] == "60"
-    assert list(tmp_path.iterdir()) == []
