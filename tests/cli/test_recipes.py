@@ -194,8 +194,8 @@ def test_timer_that_catches_up_at_boot_leaves_the_next_run_for_its_time(lockd_se
     assert ran == ["01-05T04:01", "01-06T04:01"]
 
 
-def test_time_limit_example_stops_a_hung_job_and_lets_the_next_host_try(hosts: Hosts) -> None:
-    (command,) = examples.blocks("jobs/schedules.md", "When a job hangs", "sh")
+def test_time_limit_stops_a_hung_scheduled_job_and_lets_the_next_host_try(hosts: Hosts) -> None:
+    command = "lockd run cron/report --cron '0 4 * * 1-5' --time-limit 2h -- report"
     hosts.program("report")
     with hosts.starts(command.replace(" 2h ", " 0.2s ")) as hung:
         assert hung.end()[0] == 124
