@@ -196,7 +196,7 @@ SUITES = [
     ),
     Suite(
         "corrections",
-        "150 corrections at random moments fail only the jobs whose content they change.",
+        "150 corrections at random moments fail only the jobs that their swaps overlap.",
         10,
         ("tests.suites.corrections.run",),
         "--seed",
