@@ -1,10 +1,23 @@
-"""Sets the TCP options with which the kernel notices that the host at the other end has disappeared."""
+"""Asks the kernel about the host at the other end of a connection: how far it is, and whether it has disappeared."""
 
 import math
 import socket
+import struct
+import sys
 
 PROBES_MAX = 100
 """Probes are sent once a second, or less often if there would be more than this. Linux allows at most 127."""
+
+_TCP_INFO_RTT = struct.Struct("68xI")
+"""The start of Linux's `struct tcp_info`, up to `tcpi_rtt`, which is in microseconds."""
+
+
+def round_trip_s(sock: socket.socket) -> float:
+    """Returns the kernel's estimate of a connection's round trip. It is 0 on systems other than Linux."""
+    if sys.platform != "linux" or sock.fileno() < 0:
+        return 0.0
+    (microseconds,) = _TCP_INFO_RTT.unpack(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_RTT.size))
+    return int(microseconds) / 1e6
 
 
 def detect_dead_host(sock: socket.socket, *, probe_after_s: int, within_s: float) -> None:

@@ -15,11 +15,14 @@ from lockd.raft.ports import LinkEvents
 from lockd.raft.transport.resolver import Resolver
 from lockd.raft.transport.timeouts import PeerTimeouts
 from lockd.raft.transport.tls import Security
-from lockd.tcp import detect_dead_host
+from lockd.tcp import detect_dead_host, round_trip_s
 
 log = structlog.get_logger("lockd.raft.transport.node")
 
 Address = tuple[str, int]
+
+ROUND_TRIPS = 4
+"""The timeouts of a connection are longer by this many of its round trips. A handshake with TLS needs three."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -33,7 +36,7 @@ class LinkLimits:
     handshake_bytes_max: int = 1024
     """The maximum size of a frame on an unauthenticated connection."""
     handshake_s: float = 2.0
-    """The timeout for connecting, and the initial one for the handshake, including that of TLS. See timeouts.py."""
+    """The initial timeout of the handshake, including that of TLS (timeouts.py). Connecting may take twice as long."""
     tls_bytes_max: int = 64 * 1024
     """The maximum number of TLS bytes, mostly certificates, accepted on an unauthenticated connection."""
     renewal_drain_s: float = 10.0
@@ -86,11 +89,16 @@ class LinkContext:
         return (self.secret, self.next_secret) if self.next_secret else (self.secret,)
 
 
+def allowance_s(sock: socket.socket) -> int:
+    """Returns the whole seconds to add to a connection's timeouts because its link is slow, which is usually 0."""
+    return int(ROUND_TRIPS * round_trip_s(sock))
+
+
 def tune(sock: socket.socket, silence_s: float) -> None:
-    """Sets the TCP options that disable Nagle's algorithm and detect a dead peer within `silence_s`."""
+    """Disables Nagle's algorithm, and makes TCP detect a dead peer within `silence_s` plus the allowance."""
     with contextlib.suppress(OSError):  # some systems refuse options on a connection that has just ended
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        detect_dead_host(sock, probe_after_s=1, within_s=silence_s)
+        detect_dead_host(sock, probe_after_s=1, within_s=silence_s + allowance_s(sock))
 
 
 def describe(error: Exception) -> str:

@@ -10,7 +10,7 @@ from google.protobuf.message import Message
 
 from lockd.proto import peers_pb2
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.context import LinkContext, describe, report_failure, tune
+from lockd.raft.transport.context import LinkContext, allowance_s, describe, report_failure, tune
 from lockd.raft.transport.frames import FramedConnection, framed, parse
 from lockd.raft.transport.handshake import RAFT_NEXT, SECRET_REMOVED, SNAPSHOT, AcceptorHandshake, Claim, RefusedError
 from lockd.raft.transport.timeouts import HandshakeTimeout
@@ -64,6 +64,7 @@ class InboundConnection(FramedConnection):
             return
         timeout_s = self._acceptor.handshake_timeout(self._host).seconds
         self._tune(max(self._context.limits.silence_s, timeout_s))
+        timeout_s += allowance_s(transport.get_extra_info("socket"))
         self._deadline = self._loop.call_later(timeout_s / 2, self._check_halfway, timeout_s / 2)
         self._transport.write(framed(self._handshake.challenge()))
 

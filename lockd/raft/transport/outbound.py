@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, cast
 
 from lockd.raft.errors import LinkError
-from lockd.raft.transport.context import Address, LinkContext, LinkLimits, describe, report_failure, tune
+from lockd.raft.transport.context import Address, LinkContext, LinkLimits, allowance_s, describe, report_failure, tune
 from lockd.raft.transport.frames import FramedConnection, Outbound, framed, ignore_frame
 from lockd.raft.transport.handshake import RAFT, RAFT_NEXT, SECRET_REMOVED, DiallerHandshake, DuplicateError
 from lockd.raft.transport.tls import Security, UntrustedCertificateError
@@ -35,7 +35,7 @@ async def dial(context: LinkContext, addresses: list[Address]) -> socket.socket:
     try:
         for numeric, port in addresses:
             try:
-                async with asyncio.timeout(context.limits.handshake_s / len(addresses)):
+                async with asyncio.timeout(2 * context.limits.handshake_s / len(addresses)):
                     return await _dial_numeric(numeric, port)
             except OSError as error:
                 failed.append(error)
@@ -74,6 +74,7 @@ async def connecting(
         timeouts.note_unreachable()
         raise
     tune(sock, max(timeouts.silence_s, timeouts.handshake.seconds))
+    timeout_s = timeouts.handshake.seconds + allowance_s(sock)
     below = protocol
     if security is not None:
         host = context.addresses[peer][0]
@@ -82,7 +83,7 @@ async def connecting(
     tcp, _ = await loop.create_connection(lambda: below, sock=sock)
     transport = below if isinstance(below, TlsStream) else tcp
     try:
-        async with asyncio.timeout(timeouts.handshake.seconds):
+        async with asyncio.timeout(timeout_s):
             yield transport
     except BaseException:
         timeouts.handshake.note_failure()

@@ -310,6 +310,19 @@ async def test_peer_sockets_enable_tcp_keepalive_nodelay_and_user_timeout():
                 assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 3000
 
 
+@pytest.mark.linux
+async def test_timeouts_of_a_connection_grow_with_its_round_trip(monkeypatch: pytest.MonkeyPatch):
+    """The handshake has no time of its own here, so it can succeed only within the allowance."""
+    monkeypatch.setattr("lockd.raft.transport.context.round_trip_s", lambda _: 20.0)
+    monkeypatch.setattr("lockd.raft.transport.timeouts.HandshakeTimeout.seconds", 0.0)
+    async with pair() as ((one, _), (two, _)):
+        assert two._acceptor is not None
+        for connection in (one._diallers[2]._connection, *two._acceptor._authenticated):
+            assert connection is not None
+            sock = connection._transport.get_extra_info("socket")
+            assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 83_000
+
+
 async def test_listen_address_can_differ_from_the_advertised_address():
     """This is needed for a forwarded port, or for a host name that resolves to loopback on the node itself."""
 
