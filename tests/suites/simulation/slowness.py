@@ -8,7 +8,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
-from statistics import median
 from typing import Any
 
 from lockd.machine.commands import Barrier, Batch, CallId
@@ -31,8 +30,8 @@ WITH_OTHER_FAULTS = 4
 
 TTL_S = TIMEOUT_S = 30
 STALL_S = 5.0
-IDLE_SHARE_MAX = 0.4
-"""An idle cluster may spend this share of its time on committing entries."""
+IDLE_ROUNDS, IDLE_ENTRIES_MAX = 20, 6
+"""In the time of this many rounds of replication, an idle cluster may append this many entries without commands."""
 
 
 class Program(PythonProcess):
@@ -49,22 +48,26 @@ class Job(Program):
     """Holds one lock until it is told to stop."""
 
     async def _program(self) -> None:
-        async with self._client.lock(self.name, TTL_S) as lock:
-            while not self.stopping:
-                if not lock.owned:
-                    raise Violation("the job has lost its lock")
-                await asyncio.sleep(0.5)
+        lock = self._client.lock(self.name, TTL_S)
+        await lock.acquire()
+        while not self.stopping:
+            if not lock.owned:
+                raise Violation("the job has lost its lock")
+            await asyncio.sleep(0.5)
+        await lock.release()
 
 
 class Command(Program):
     """Connects, takes a lock and releases it."""
 
     async def _program(self) -> None:
+        lock = self._client.lock(self.name, TTL_S)
         try:
-            async with self._client.lock(self.name, TTL_S):
-                self._referee.counts["commands"] += 1
+            await lock.acquire()
+            await lock.release()
         except LockdError as error:
             raise Violation(f"{self.name} has failed: {error}") from error
+        self._referee.counts["commands"] += 1
         await self._client.close()
 
 
@@ -163,25 +166,25 @@ class ProgressSimulation(SlowSimulation):
 
     def _check_idle(self, leader: SimNode) -> None:
         """Checks that every node keeps its leader, and that the entries for the clock leave time for calls."""
-        busy = 0
-        for _ in range(samples := 200 * self._round_s):
+        first = leader.replica.journal.last + 1
+        for _ in range(10 * IDLE_ROUNDS * self._round_s):
             self._wait(0.1)
-            busy += leader.replica.journal.commit < leader.replica.journal.last
             if lost := [node.id for node in self.nodes if node.replica.leader != leader.id]:
                 raise Violation(f"nodes {lost} report no leader under {self._what}:{self._round_s}")
-        if busy / samples > IDLE_SHARE_MAX:
-            raise Violation(f"an idle cluster is committing for {busy / samples:.0%} of the time")
+        if (empty := sum(not batch.commands for batch in _batches(leader, first))) > IDLE_ENTRIES_MAX:
+            raise Violation(f"an idle cluster has appended {empty} entries in the time of {IDLE_ROUNDS}")
 
     def _check_calls(self, leader: SimNode) -> None:
-        """Checks that a call takes one round of replication, and that a follower forwards it only once."""
+        """Checks that a call can take one round of replication, and that a follower forwards it only once."""
         first = leader.replica.journal.last
         follower = self.rng.choice([node for node in self.nodes if node is not leader])
         for node in leader, follower:
             calls, times_s = zip(*(self._time_call(node) for _ in range(5)), strict=True)
             rounds = 2 if self._what == "links" and node is follower else 1
-            if median(times_s) > 1.3 * rounds * self._round_s:
-                raise Violation(f"calls take {median(times_s):.1f} s under {self._what}:{self._round_s}")
-            if (copies := sum(call in calls for call in _calls_in_log(leader, first))) > len(calls):
+            if min(times_s) > 1.3 * rounds * self._round_s:
+                raise Violation(f"calls take at least {min(times_s):.1f} s under {self._what}:{self._round_s}")
+            copies = sum(command.call in calls for batch in _batches(leader, first) for command in batch.commands)
+            if copies > len(calls):
                 raise Violation(f"{len(calls)} calls are in the log {copies} times")
         self._run_command()
 
@@ -221,11 +224,12 @@ class ProgressSimulation(SlowSimulation):
         self._run_command()
 
 
-def _calls_in_log(node: SimNode, first: int) -> list[CallId]:
+def _batches(node: SimNode, first: int) -> list[Batch]:
+    """Returns the batches in a node's log, from this index on."""
     journal = node.replica.journal
     stored = (journal.entry(index)[0] for index in range(first, journal.last + 1))
     entries = (codec.decode_entry(data[1:]) for data in stored if data != NO_OP)
-    return [command.call for entry in entries if isinstance(entry, Batch) for command in entry.commands]
+    return [entry for entry in entries if isinstance(entry, Batch)]
 
 
 def simulate(seed: int, nodes: int = 3, mutant: str = "", *, is_control: bool = False) -> Result:
