@@ -4,13 +4,12 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 
 from lockd.access.admission import Admission
+from lockd.metrics.writes import HUNG_S
 from lockd.raft.status import ReplicaStatus
 from lockd.serving.health import Checks
 
-SLOW_S, STUCK_S = 2.0, 60.0
-"""A disk write that lasts longer than SLOW_S makes the node unready, because the node does nothing until it finishes.
-One that lasts longer than STUCK_S will probably never finish, and fails the liveness check.
-"""
+STUCK_S = 60.0
+"""A write that lasts longer than this will probably never finish, and fails the liveness check."""
 
 
 class NodeHealth:
@@ -50,7 +49,7 @@ class NodeHealth:
         is_expired = expires is not None and expires <= datetime.now(UTC)
         return {
             "running": "the node is stopping" if self._admission.is_stopping else "",
-            "disk": self._disk(SLOW_S),
+            "disk": self._disk(HUNG_S),
             "store": "" if status.has_joined else "the store is new; waiting to hear from the other nodes",
             "leader": self._leader(status),
             "certificate": f"it expired at {expires:%Y-%m-%d %H:%M} UTC" if expires and is_expired else "",

@@ -22,7 +22,7 @@ from lockd.metrics.disk import Disk
 from lockd.metrics.health import NodeHealth
 from lockd.metrics.labels import fixed_prefix
 from lockd.metrics.locks import LockMetrics
-from lockd.metrics.writes import WriteMetrics
+from lockd.metrics.writes import WriteMetrics, write_time_s
 from lockd.raft.api import ReplicaApi
 from lockd.raft.safeguards.problems import ProblemKind
 from lockd.raft.status import ReplicaStatus
@@ -245,11 +245,16 @@ class NodeCollector(Collector):
         yield histogram("lockd_raft_entry_size_bytes", "Size of the log entries written by this node.", "", sizes)
         times = {"": writes.durations}
         yield histogram("lockd_store_write_duration_seconds", "Duration of this node's synced disk writes.", "", times)
+        help = "Usual duration of this node's latest disk writes without CPU time, or that of a write that hangs."
+        yield Gauge("lockd_store_sync_seconds", help, write_time_s(status.sync_s, replica.writing_s))
 
     def _peers(self, status: ReplicaStatus) -> Iterator[Metric]:
         replica, peers = self._sources.replica, sorted(status.others)
         links = {str(peer): int(peer in status.connected) for peer in peers}
         yield by_label(Gauge, "lockd_raft_peer_connected", "1 while this node is connected to the peer.", "peer", links)
+        trips = {str(peer): status.round_trips_s[peer] for peer in peers if peer in status.round_trips_s}
+        help = "The network's round trip to the peer, without the time that either node spends on its disk or CPU."
+        yield by_label(Gauge, "lockd_raft_peer_round_trip_seconds", help, "peer", trips)
         lags = {str(peer): replica.log.last - status.match_indexes[peer] for peer in peers if replica.is_leader}
         help = "Log entries that the peer is missing. Only the leader reports this."
         yield by_label(Gauge, "lockd_raft_peer_lag_entries", help, "peer", lags)

@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Iterable
-from statistics import median
 from time import monotonic
 
 from lockd.raft.event_buffer import Write
@@ -15,8 +14,16 @@ BYTES = (64, 256, 1024, 4096, 16_384, 65_536, 262_144, 1_048_576)
 LATEST = 256
 """The durations of this many recent writes are kept individually, for the status report."""
 
-LATEST_S = 300
+LATEST_S = 60
 """Older writes are left out of the status, or one slow write would mark an idle node as slow indefinitely."""
+
+HUNG_S = 5.0
+"""A write that lasts longer than this makes the node unready. Until then its disk is merely slow."""
+
+
+def write_time_s(sync_s: float, writing_s: float) -> float:
+    """Returns the time that a write takes now: the usual `sync_s`, unless the current write hangs."""
+    return max(sync_s, writing_s) if writing_s > HUNG_S else sync_s
 
 
 class WriteMetrics:
@@ -28,11 +35,10 @@ class WriteMetrics:
         self._latest: deque[tuple[float, float]] = deque(maxlen=LATEST)
 
     @property
-    def latest(self) -> tuple[float, float]:
-        """The median and the maximum duration of the most recent writes, in seconds."""
+    def longest_s(self) -> float:
+        """The duration of the longest recent write."""
         since = monotonic() - LATEST_S
-        durations = [took_s for at, took_s in self._latest if at > since] or [0.0]
-        return median(durations), max(durations)
+        return max((took_s for at, took_s in self._latest if at > since), default=0.0)
 
     def record(self, writes: Iterable[Write]) -> None:
         now = monotonic()

@@ -165,7 +165,7 @@ class PreVoteGrant(_message.Message):
     def __init__(self, round: _Optional[int] = ...) -> None: ...
 
 class PeerStatus(_message.Message):
-    __slots__ = ("commit_index", "seen_incarnation", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "testimony", "grace_ms", "in_sync")
+    __slots__ = ("commit_index", "seen_incarnation", "rolled_back", "restoring", "digest_index", "digest", "voters", "health", "fitness", "testimony", "grace_ms", "in_sync", "timestamps")
     COMMIT_INDEX_FIELD_NUMBER: _ClassVar[int]
     SEEN_INCARNATION_FIELD_NUMBER: _ClassVar[int]
     ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
@@ -178,6 +178,7 @@ class PeerStatus(_message.Message):
     TESTIMONY_FIELD_NUMBER: _ClassVar[int]
     GRACE_MS_FIELD_NUMBER: _ClassVar[int]
     IN_SYNC_FIELD_NUMBER: _ClassVar[int]
+    TIMESTAMPS_FIELD_NUMBER: _ClassVar[int]
     commit_index: int
     seen_incarnation: int
     rolled_back: bool
@@ -190,7 +191,18 @@ class PeerStatus(_message.Message):
     testimony: Testimony
     grace_ms: int
     in_sync: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, commit_index: _Optional[int] = ..., seen_incarnation: _Optional[int] = ..., rolled_back: _Optional[bool] = ..., restoring: _Optional[bool] = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., grace_ms: _Optional[int] = ..., in_sync: _Optional[_Iterable[int]] = ...) -> None: ...
+    timestamps: Timestamps
+    def __init__(self, commit_index: _Optional[int] = ..., seen_incarnation: _Optional[int] = ..., rolled_back: _Optional[bool] = ..., restoring: _Optional[bool] = ..., digest_index: _Optional[int] = ..., digest: _Optional[bytes] = ..., voters: _Optional[_Iterable[int]] = ..., health: _Optional[bytes] = ..., fitness: _Optional[_Union[Fitness, _Mapping]] = ..., testimony: _Optional[_Union[Testimony, _Mapping]] = ..., grace_ms: _Optional[int] = ..., in_sync: _Optional[_Iterable[int]] = ..., timestamps: _Optional[_Union[Timestamps, _Mapping]] = ...) -> None: ...
+
+class Timestamps(_message.Message):
+    __slots__ = ("sent_us", "echo_us", "held_us")
+    SENT_US_FIELD_NUMBER: _ClassVar[int]
+    ECHO_US_FIELD_NUMBER: _ClassVar[int]
+    HELD_US_FIELD_NUMBER: _ClassVar[int]
+    sent_us: int
+    echo_us: int
+    held_us: int
+    def __init__(self, sent_us: _Optional[int] = ..., echo_us: _Optional[int] = ..., held_us: _Optional[int] = ...) -> None: ...
 
 class Testimony(_message.Message):
     __slots__ = ("sources", "copied_at", "confirmed_at", "outvoted", "disputed", "wanted_checkpoint")

@@ -71,9 +71,13 @@ class ReplicaStatus:
     """The members that do not keep up, according to the leader."""
     match_indexes: Mapping[int, int]
     """The highest log index that each other voter has acknowledged. They are all 0 unless this node is the leader."""
+    round_trips_s: Mapping[int, float]
+    """The network's round trip to each peer for which it has been measured."""
 
     # -- the choice of the leader
 
+    sync_s: float
+    """The usual duration of this node's latest syncs, without CPU time."""
     priorities: Mapping[int, int]
     fitness: Mapping[int, Fitness]
     """How well each node that has recently reported it could lead."""

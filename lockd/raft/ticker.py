@@ -40,7 +40,7 @@ class Ticker:
         """The length of the stall that preceded the current iteration, or 0."""
         self._wants_full = True
         self._gather_left = 0
-        self._busy_at = clock.monotonic()
+        self._busy_at = self._ticked_at = self._polled_after = clock.monotonic()
         self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle
         self._has_alarm = False
@@ -82,6 +82,13 @@ class Ticker:
         """Keeps the time until the next iteration from counting as a stall."""
         self._stalled_from = None
 
+    def unread_s(self, now: float) -> float:
+        """Returns how long a message that is read now may have waited for a blocked or starved event loop.
+
+        The loop has polled its sockets between the last two ticks, so this is the time by which those were late.
+        """
+        return max(0.0, now - self._polled_after - 2 * TICK_S)
+
     def take_idle(self) -> bool:
         """Returns True once for each tick that has found the replica idle."""
         was_idle = self.is_idle
@@ -113,7 +120,9 @@ class Ticker:
 
     def _tick(self, loop: asyncio.AbstractEventLoop) -> None:
         """Requests a full iteration. This runs at least every TICK_S, and also TICK_S after the last quick one."""
-        left_s = self._busy_at + TICK_S - self._clock.monotonic()
+        self._polled_after = self._ticked_at
+        self._ticked_at = self._clock.monotonic()
+        left_s = self._busy_at + TICK_S - self._ticked_at
         self.is_idle = left_s < TIMER_PRECISION_S
         self._timer = loop.call_later(TICK_S if self.is_idle else left_s, self._tick, loop)
         self.request_full()

@@ -99,17 +99,53 @@ groups:
             NO_LEADER and OUTCOME_UNKNOWN mean that the nodes cannot reach each other in time. Check for slow disks and
             overloaded CPUs. INTERNAL is a bug in lockd, and the node's log has the traceback.
 
-      - alert: LockdSlowDisk
+      - alert: LockdClusterSlow
+        # No fast quorum is left if half of the disks are slow, or most of the leader's links.
         expr: >-
-          histogram_quantile(0.99, sum by (job, instance, le) (rate(lockd_store_write_duration_seconds_bucket[5m]))) > 0.1
-        for: 10m
+          label_replace(
+            min by (job) (lockd_store_sync_seconds > 0.25)
+            and 2 * count by (job) (lockd_store_sync_seconds > 0.25) >= count by (job) (lockd_store_sync_seconds),
+            "cause", "disks", "", ""
+          )
+          or label_replace(
+            min by (job) (
+              lockd_raft_peer_round_trip_seconds > 0.4
+              and on (job, instance) lockd_raft_role{role="leader"} == 1
+              and on (job, instance) 2 * count by (job, instance) (lockd_raft_peer_round_trip_seconds > 0.4)
+                > sum by (job, instance) (lockd_raft_peer_connected)
+            ),
+            "cause", "links", "", ""
+          )
+        for: 30s
+        labels: {severity: page}
+        annotations:
+          summary: "All calls to {{ $labels.job }} wait for slow {{ $labels.cause }}, which take {{ $value | humanizeDuration }} or more"
+          runbook: docs/alerts.md#lockdclusterslow
+          description: >-
+            The cluster is slow, not down, so do not restart its nodes. Holders with short TTLs may lose their locks.
+            lockd doctor names each slow disk and link, as do the alerts LockdSlowDisk and LockdSlowLink.
+
+      - alert: LockdSlowDisk
+        expr: lockd_store_sync_seconds > 0.1
+        for: 30s
         labels: {severity: ticket}
         annotations:
           summary: "Disk writes on {{ $labels.instance }} take {{ $value | humanizeDuration }}"
           runbook: docs/alerts.md#lockdslowdisk
           description: >-
-            Every grant waits until a quorum has written it. Give the data directory its own disk, or find out what else
-            is writing there. Writes that exceed the election timeout (0.4 s by default) can trigger elections.
+            Every grant waits until a quorum has written it. Find out what else is writing to this disk, and whether a
+            cloud volume has used up its burst or its IOPS. lockd doctor says whether all calls are affected.
+
+      - alert: LockdSlowLink
+        expr: lockd_raft_peer_round_trip_seconds > 0.4
+        for: 30s
+        labels: {severity: ticket}
+        annotations:
+          summary: "A round trip from {{ $labels.instance }} to node {{ $labels.peer }} takes {{ $value | humanizeDuration }}"
+          runbook: docs/alerts.md#lockdslowlink
+          description: >-
+            Check the network, and any proxy or tunnel between the two hosts, for congestion. lockd doctor says whether
+            all calls are affected, and whether another leader would avoid this link.
 
       - alert: LockdSlowCalls
         expr: >-
@@ -143,8 +179,8 @@ groups:
           summary: "{{ $labels.job }} has had {{ $value | humanize }} elections in 15 minutes"
           runbook: docs/alerts.md#lockdmanyelections
           description: >-
-            Every election delays calls. Check for overloaded CPUs, slow disks and packet loss. On a slow network, raise
-            election_timeout_min_ms and election_timeout_max_ms in cluster.yml.
+            Every election delays calls. Check for overloaded CPUs, disks that stall now and then, and packet loss. The
+            nodes' logs show when each election took place.
 
       - alert: LockdPeerLags
         expr: lockd_raft_peer_lag_entries > 1000

@@ -17,6 +17,7 @@ class Peer:
             leader.
         machine_version: The newest state machine version that the peer supports. It is 0 unless the responding node is
             the leader.
+        round_trip: The network's round trip to the peer, in seconds, or 0 if that has not been measured.
     """
 
     node_id: int
@@ -24,6 +25,7 @@ class Peer:
     connected: bool
     match_index: int
     machine_version: int = 0
+    round_trip: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -149,8 +151,8 @@ class Status:
         unix_time: The node's wall clock.
         disk_free: The free bytes on the file system of the data directory, or 0 if the node has none.
         disk_size: The size of that file system in bytes, or 0.
-        write_time: The median duration of recent disk writes, in seconds.
-        write_time_max: The longest duration of recent disk writes, in seconds.
+        write_time: The usual duration of the latest disk writes, or that of a write that hangs, in seconds.
+        write_time_max: The longest duration of a disk write in the last minute, in seconds.
         members: The members, and the nodes that are waiting to be added.
         members_settled: Whether a quorum has the last membership change and no longer depends on a removed node.
         members_complaint: How the node's `cluster.yml` disagrees with the actual membership, if it does.

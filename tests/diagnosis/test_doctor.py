@@ -81,8 +81,8 @@ def test_doctor_reports_nodes_waiting_to_be_added():
         ({"version": "1.1"}, "versions: the nodes run different versions of lockd: 1.0 on node 3, 1.1 on node 2"),
         ({"unix_time": 1034.0}, "clocks: the clock of node 2 is 34s ahead of that of node 1"),
         ({"disk_free": GIB // 2}, "disks: node 2 has 512 MiB of 100 GiB free for its data"),
-        ({"write_time": 0.2}, "disks: writes on node 2 take 200 ms"),
-        ({"write_time_max": 4.0}, "disks: writes on node 2 take 2 ms, up to 4000 ms"),
+        ({"write_time": 0.2}, "disks: node 2 has a slow disk: a write takes 0.2s"),
+        ({"write_time_max": 4.0}, "stalls: node 2 recently stalled for 4.0s during a write"),
         ({"recently_refused": {"waiters_per_name_max": 3, "NO_LEADER": 7}}, "limits: node 2 refused 3 calls"),
         ({"state_bytes": 90}, "limits: node 2 uses 90 bytes of 100 bytes"),
         ({"peers": WELL[1].peers[:1]}, "files: node 1 has the members 1, 2, 3 and node 2 has the members 1, 2"),
@@ -162,7 +162,7 @@ def test_doctor_finds_a_stopped_node_in_a_real_cluster_and_leaves_no_files(tmp_p
         before = {path for path in tmp_path.rglob("*") if "store" not in path.parts}
         result = run(None, "doctor", *where, "--json")
         said = json.loads(result.stdout)
-        slow = [each for each in said["findings"] if each["about"] != "disks"]  # the machine may be busy
+        slow = [each for each in said["findings"] if each["about"] not in ("disks", "stalls")]  # a busy machine
         assert slow == []
         cluster.stop(3)
         result = run(cluster.nodes[1].endpoint, "doctor")

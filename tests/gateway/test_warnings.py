@@ -57,7 +57,7 @@ class Member:
 
 
 def said(member: Member, *moments: float) -> list[str]:
-    leaderless = LeaderlessWarning(lambda: cast("Any", member), lambda: member.peer_leaders, 1000, now=0.0)
+    leaderless = LeaderlessWarning(lambda: cast("Any", member), lambda: member.peer_leaders, now=0.0)
     with capture_logs() as logs:
         for moment in moments:
             leaderless.poll(moment)
@@ -78,7 +78,7 @@ def test_warning_about_a_missing_leader_explains_the_cause():
     (alone,) = said(Member(), FIRST_S - 1, FIRST_S, FIRST_S + 1)
     assert "reaches 1 of 3 nodes, which is not a quorum; unreachable: 2, 3" in alone
     (slow,) = said(Member(connected=frozenset({2, 3}), peer_leaders={2: 0, 3: 0}), FIRST_S)
-    assert "raise election_timeout_max_ms (1000 now)" in slow
+    assert "run `lockd doctor`, which names slow disks and links" in slow
     assert said(Member(reaches_leader=True), FIRST_S, 2 * FIRST_S) == []
 
 
@@ -98,7 +98,7 @@ def test_node_whose_peer_has_a_leader_points_at_its_link_to_that_leader(connecte
 
 
 def test_leaderless_warning_ignores_time_spent_joining():
-    leaderless = LeaderlessWarning(cast("Any", Member), dict, 1000, now=0.0)
+    leaderless = LeaderlessWarning(cast("Any", Member), dict, now=0.0)
     with capture_logs() as logs:
         leaderless.poll(5 * FIRST_S, votes=False)
         leaderless.poll(5 * FIRST_S + 1)

@@ -17,8 +17,9 @@ tests:
       - {series: 'lockd_calls_total{job="lockd", instance="db1", method="Lock", outcome="NO_LEADER"}', values: '0x120'}
       - {series: 'lockd_call_duration_seconds_bucket{job="lockd", instance="db1", method="Lock", le="0.01"}', values: '0+300x120'}
       - {series: 'lockd_call_duration_seconds_bucket{job="lockd", instance="db1", method="Lock", le="+Inf"}', values: '0+300x120'}
-      - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db1", le="0.001"}', values: '0+300x120'}
-      - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db1", le="+Inf"}', values: '0+300x120'}
+      # It has a hard disk that stalls once, and its peer is on another continent.
+      - {series: 'lockd_store_sync_seconds{job="lockd", instance="db1"}', values: '0.04x60 2 0.04x58'}
+      - {series: 'lockd_raft_peer_round_trip_seconds{job="lockd", instance="db1", peer="2"}', values: '0.3x120'}
       - {series: 'lockd_lock_events_total{job="lockd", instance="db1", event="granted"}', values: '0+300x120'}
       - {series: 'lockd_lock_events_total{job="lockd", instance="db1", event="expired"}', values: '0+1x120'}
       - {series: 'lockd_certificate_expiry_timestamp_seconds{job="lockd", instance="db1"}', values: '7776000x120'}
@@ -88,9 +89,8 @@ tests:
       - {series: 'lockd_call_duration_seconds_bucket{job="lockd", instance="db2", method="Lock", le="0.5"}', values: '0x120'}
       - {series: 'lockd_call_duration_seconds_bucket{job="lockd", instance="db2", method="Lock", le="1.0"}', values: '0+300x120'}
       - {series: 'lockd_call_duration_seconds_bucket{job="lockd", instance="db2", method="Lock", le="+Inf"}', values: '0+300x120'}
-      - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db2", le="0.1"}', values: '0x120'}
-      - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db2", le="0.25"}', values: '0+300x120'}
-      - {series: 'lockd_store_write_duration_seconds_bucket{job="lockd", instance="db2", le="+Inf"}', values: '0+300x120'}
+      - {series: 'lockd_store_sync_seconds{job="lockd", instance="db2"}', values: '1x120'}
+      - {series: 'lockd_raft_peer_round_trip_seconds{job="lockd", instance="db2", peer="1"}', values: '1x120'}
       - {series: 'lockd_lock_events_total{job="lockd", instance="db3", event="granted"}', values: '0+10x120'}
       - {series: 'lockd_lock_events_total{job="lockd", instance="db3", event="expired"}', values: '0+5x120'}
       - {series: 'lockd_certificate_expiry_timestamp_seconds{job="lockd", instance="db2"}', values: '86400x120'}
@@ -128,8 +128,57 @@ tests:
           - {labels: '{alertname="LockdRunRecordsNearlyFull"}', value: 1}
           - {labels: '{alertname="LockdSlowCalls"}', value: 1}
           - {labels: '{alertname="LockdSlowDisk"}', value: 1}
+          - {labels: '{alertname="LockdSlowLink"}', value: 1}
+          - {labels: '{alertname="LockdClusterSlow"}', value: 1}
           - {labels: '{alertname="LockdStateFull"}', value: 1}
           - {labels: '{alertname="LockdWrongNode"}', value: 1}
+
+  - name: one slow disk raises a ticket, a second one a page, and both end with the recovery
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db1"}', values: '1x12'}
+      - {series: 'lockd_store_sync_seconds{job="lockd", instance="db1"}', values: '0.002x12'}
+      - {series: 'lockd_store_sync_seconds{job="lockd", instance="db2"}', values: '1x7 0.002x4'}
+      - {series: 'lockd_store_sync_seconds{job="lockd", instance="db3"}', values: '0.002x3 1x3 0.002x4'}
+    promql_expr_test:
+      - expr: &slow 'count by (alertname, cause, instance, peer) (ALERTS{alertstate="firing"})'
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="LockdSlowDisk", instance="db2"}', value: 1}
+      - expr: *slow
+        eval_time: 2m30s
+        exp_samples:
+          - {labels: '{alertname="LockdSlowDisk", instance="db2"}', value: 1}
+          - {labels: '{alertname="LockdSlowDisk", instance="db3"}', value: 1}
+          - {labels: '{alertname="LockdClusterSlow", cause="disks"}', value: 1}
+      - {expr: *slow, eval_time: 4m, exp_samples: []}
+
+  - name: slow links raise a page only while the leader has no fast one
+    interval: 30s
+    input_series:
+      - {series: 'up{job="lockd", instance="db1"}', values: '1x12'}
+      - {series: 'lockd_raft_role{job="lockd", instance="db1", role="leader"}', values: '1x12'}
+      - {series: 'lockd_raft_role{job="lockd", instance="db2", role="leader"}', values: '0x12'}
+      - {series: 'lockd_raft_peer_connected{job="lockd", instance="db1", peer="2"}', values: '1x12'}
+      - {series: 'lockd_raft_peer_connected{job="lockd", instance="db1", peer="3"}', values: '1x12'}
+      - {series: 'lockd_raft_peer_connected{job="lockd", instance="db2", peer="1"}', values: '1x12'}
+      - {series: 'lockd_raft_peer_round_trip_seconds{job="lockd", instance="db1", peer="2"}', values: '1x7 0.002x4'}
+      - {series: 'lockd_raft_peer_round_trip_seconds{job="lockd", instance="db1", peer="3"}', values: '0.002x3 1x3 0.002x4'}
+      - {series: 'lockd_raft_peer_round_trip_seconds{job="lockd", instance="db2", peer="1"}', values: '1x7 0.002x4'}
+    promql_expr_test:
+      - expr: *slow
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="LockdSlowLink", instance="db1", peer="2"}', value: 1}
+          - {labels: '{alertname="LockdSlowLink", instance="db2", peer="1"}', value: 1}
+      - expr: *slow
+        eval_time: 2m30s
+        exp_samples:
+          - {labels: '{alertname="LockdSlowLink", instance="db1", peer="2"}', value: 1}
+          - {labels: '{alertname="LockdSlowLink", instance="db1", peer="3"}', value: 1}
+          - {labels: '{alertname="LockdSlowLink", instance="db2", peer="1"}', value: 1}
+          - {labels: '{alertname="LockdClusterSlow", cause="links"}', value: 1}
+      - {expr: *slow, eval_time: 4m, exp_samples: []}
 
   - name: the leader is not scraped
     interval: 30s

@@ -9,6 +9,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from lockd.config import Auth
 from lockd.machine.members import Configuration
+from lockd.raft.replica import Replica
 from lockd.raft.succession.policy import Fitness
 from lockd.serving.health import all_pass
 from tests.support.eventually import TIMEOUT_S, async_eventually
@@ -58,6 +59,16 @@ async def test_node_with_an_expired_certificate_is_not_ready():
         for days, is_ready in ((1, True), (-1, False)):
             health._expires = lambda days=days: datetime.now(UTC) + timedelta(days=days)
             assert all_pass(health.ready()) == is_ready
+
+
+@pytest.mark.parametrize(
+    ("writing_s", "is_ready", "is_live"), [(3.5, True, True), (6, False, True), (61, False, False)]
+)
+async def test_slow_write_fails_no_probe_but_one_that_hangs_does(monkeypatch, writing_s, is_ready, is_live):
+    async with running_with_http() as (node, _):
+        monkeypatch.setattr(Replica, "writing_s", writing_s)
+        assert all_pass(node.services.health.ready()) == is_ready
+        assert all_pass(node.services.health.live()) == is_live
 
 
 GOOD, SLOW, LAGGING = Fitness(), Fitness(is_slow=True), Fitness(can_lead=False)

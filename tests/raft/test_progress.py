@@ -59,3 +59,19 @@ def test_voter_with_an_empty_store_is_behind_until_it_has_rejoined():
     down.boot()
     cluster.until(lambda: not cluster.leader.replica.progress.behind())
     assert lost.replica.journal.joined
+
+
+@pytest.mark.parametrize("is_leader_slow", [True, False])
+def test_followers_with_equally_slow_disks_are_not_behind(is_leader_slow: bool):
+    cluster = Cluster()
+    leader = cluster.leader
+    for member in cluster.alive:
+        member.disk.write_s = 0.2  # A disk that slows down suddenly can be taken for one that hangs.
+    cluster.do(range(2))
+    for sync_s in (0.35, 0.6, 1.1, 2.0, 3.0):
+        for member, factor in zip(cluster.alive, (1.0, 1.07, 1.15), strict=True):
+            member.disk.write_s = sync_s * factor if is_leader_slow or member is not leader else 0.001
+        for number in range(40):
+            cluster.acquire(int(10_000 * sync_s) + number, leader)
+            cluster.run(0.5)
+            assert behind(cluster) == [set()] * 3

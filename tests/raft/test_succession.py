@@ -70,6 +70,32 @@ def test_slow_leader_stays_if_cpu_starved_or_no_peer_is_known_to_be_faster_or_tr
     assert leader.replica.succession.disk.is_slow == (case == "turned off")
 
 
+@pytest.mark.parametrize("every_s", [0.5, 20], ids=["busy", "idle"])
+@pytest.mark.parametrize("sync_s", [0.3, 1.0, 3.0])
+def test_no_disk_counts_as_slower_while_all_slow_down_and_recover_together(sync_s, every_s):
+    cluster = Cluster()
+    leader = cluster.leader
+    for write_s in (sync_s, 0.001):
+        for member in cluster.alive:
+            member.disk.write_s = write_s
+        for step in range(120):
+            if step % (2 * every_s) == 0:
+                cluster.acquire(next(numbers), leader)
+            cluster.run(0.5)
+            assert [member.id for member in cluster.alive if member.replica.has_slow_disk] == []
+    assert [member.id for member in cluster.alive if member.replica.succession.transfers] == []
+
+
+def test_report_of_a_follower_with_a_slow_disk_does_not_lapse_during_its_writes():
+    cluster = Cluster()
+    leader, slow = cluster.leader, cluster.followers[0]
+    slow.disk.write_s = 3.0
+    for step in range(120):
+        cluster.acquire(next(numbers), leader)
+        cluster.run(0.4)
+        assert step < 100 or leader.replica.succession.reports[slow.id].is_slow
+
+
 def test_preferred_node_takes_leadership_unless_an_operator_chose_the_leader():
     cluster = Cluster()
     preferred, chosen = cluster.followers

@@ -3,11 +3,13 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from lockd.diagnosis.findings import limits, unheard_leader
+from lockd.raft.replica import Replica
 from lockd.server.services import diagnosis
 from lockd.server.services.status import ClusterService
 from lockd_client._rpc.status import status_of
@@ -137,6 +139,33 @@ def test_cluster_diagnosis_omits_an_unreadable_peer_status_and_reports_a_silent_
         monkeypatch.setattr(diagnosis, "SILENT_AFTER_S", -1.0)
         assert "no contact with node 2" in await problems(node)
         assert not (await diagnose(node)).nodes[0].peers[0].connected
+
+    beside_a_peer(scenario)
+
+
+@pytest.mark.usefixtures("connected")
+def test_status_that_a_slow_disk_has_held_up_is_not_taken_for_a_wrong_clock() -> None:
+    async def scenario(node: Node) -> None:
+        hear(node, unix_ms=int(1000 * (time.time() - 4)), write_max_us=4_000_000)
+        assert "clocks" not in await problems(node)
+
+    beside_a_peer(scenario)
+
+
+@pytest.mark.usefixtures("connected")
+def test_peer_is_not_silent_or_failed_while_slow_writes_hold_up_its_status(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scenario(node: Node) -> None:
+        service = node.daemon.services.diagnosis
+        clock = SimpleNamespace(time=time.time, monotonic=lambda: 100.0)
+        monkeypatch.setattr(diagnosis, "time", clock)
+        hear(node, leader_id=2, write_max_us=3_000_000)
+        clock.monotonic = lambda: 104.0
+        assert service.serving_peers() == {2}
+        clock.monotonic = lambda: 120.0
+        assert service.serving_peers() == set()
+        assert "no contact" in await problems(node)
+        monkeypatch.setattr(Replica, "writing_s", 20.0)
+        assert "no contact" not in await problems(node)
 
     beside_a_peer(scenario)
 

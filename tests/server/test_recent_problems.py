@@ -25,6 +25,6 @@ def test_slow_disk_write_expires_from_the_latency_metrics_of_an_idle_node(monkey
     writes = WriteMetrics()
     monkeypatch.setattr("lockd.metrics.writes.monotonic", lambda: 1000)
     writes.record([(4.0, {})])
-    at_first = writes.latest
-    monkeypatch.setattr("lockd.metrics.writes.monotonic", lambda: 1300)
-    assert (at_first, writes.latest) == ((4, 4), (0, 0))
+    assert writes.longest_s == 4
+    monkeypatch.setattr("lockd.metrics.writes.monotonic", lambda: 1060)
+    assert writes.longest_s == 0

@@ -24,6 +24,7 @@ from lockd.cli.output.text import counted
 from lockd.diagnosis import findings
 from lockd.diagnosis.findings import Finding
 from lockd.diagnosis.health import StatusResult, endpoints_by_cluster, health, tolerance_of
+from lockd.diagnosis.slowness import SLOW_WRITE_S
 from lockd.escape import escaped
 
 if TYPE_CHECKING:
@@ -44,10 +45,10 @@ def doctor_command(as_data: bool, output: str, cluster: Cluster) -> None:
     nodes from another cluster, duplicate node IDs and replicas that have diverged. If the nodes cannot decide which
     state is right, it shows how to compare them and how to choose one.
 
-    It also checks that the nodes can reach each other, use the same cluster.yml and version, have enough disk space and
-    fast disks, agree on the time and have certificates that do not expire soon. It reports limits that have refused
-    three or more calls in the last five minutes, any Redis command that was refused in that time, quotas and limits
-    that are nearly used up, and client certificates that expire soon.
+    It also checks that the nodes can reach each other, use the same cluster.yml and version, have enough disk space,
+    fast disks and fast links, agree on the time and have certificates that do not expire soon. It reports limits that
+    have refused three or more calls in the last five minutes, any Redis command that was refused in that time, quotas
+    and limits that are nearly used up, and client certificates that expire soon.
 
     With --cluster, it validates that file too. On a node's host, this includes host names, certificates and secrets,
     and the disk if the node is down.
@@ -162,6 +163,6 @@ def _check_disk(config: Config) -> Iterator[Finding]:
             "The node cannot start until you fix this.",
         )
         return
-    if took_s > findings.SLOW_WRITE_S:
+    if took_s > SLOW_WRITE_S:
         what = f"a synced write to {escaped(str(data_dir))} takes {took_s * 1000:.0f} ms"
         yield Finding("disks", what, "Every lock waits for this disk. Check what else writes to it (iostat -x 1).")

@@ -21,7 +21,7 @@ from lockd.cli.output import terminal
 from lockd.cli.output.terminal import print_json, print_stderr
 from lockd.cli.output.text import duration
 from lockd.cli.params import DurationRange
-from lockd.diagnosis.findings import quotas
+from lockd.diagnosis.findings import largest_cluster, quotas
 from lockd.diagnosis.health import (
     StatusResult,
     endpoints_by_cluster,
@@ -32,10 +32,12 @@ from lockd.diagnosis.health import (
     reported_warnings,
     second_peer_secret,
     several_clusters,
+    slowness_of,
     tolerance_of,
     uncounted_voters,
     why_no_leader,
 )
+from lockd.diagnosis.slowness import SLOW_ROUND_TRIP_S
 from lockd.diagnosis.tolerance import behind
 from lockd.escape import escaped
 
@@ -84,8 +86,8 @@ def status_command(wait: float | None, output: str, cluster: Cluster) -> None:
     The command queries the nodes given by --endpoint, --cluster or LOCKD_ENDPOINTS. By default, it queries
     127.0.0.1:2080 and that node's peers. LINK shows whether a node can reach its peers and keeps up with the leader,
     CLUSTER is its cluster ID, and MACHINE is the machine version in force. VERSION and COMMIT name the build that it
-    runs. Problems that the nodes have noticed, such as a node from another cluster, are printed on stderr. On a
-    terminal, the last line says how many more nodes may fail.
+    runs. Problems that the nodes have noticed, such as slow disks, slow links or a node from another cluster, are
+    printed on stderr. On a terminal, the last line says how many more nodes may fail.
 
     The exit code is 69 if no node knows a leader. That is the case without a quorum (more than half of the voters),
     when no lock can be granted or released.
@@ -119,7 +121,8 @@ def status_command(wait: float | None, output: str, cluster: Cluster) -> None:
         terminal.print_table(_HEADINGS, rows, flexible=_FLEXIBLE, spare=_spare_columns(answers))
     statuses = [answer.status for answer in answers if answer.status is not None]
     messages = dict.fromkeys(escaped(each.message) for each in reported_problems(statuses))
-    for line in filter(None, [several_clusters(answers), *messages]):
+    slow = slowness_of(largest_cluster(answers))
+    for line in filter(None, [several_clusters(answers), *messages, *slow.disk_reports(), *slow.link_reports()]):
         print_stderr(f"lockd: {line}")
     unreachable = [escaped(answer.error) for answer in answers if answer.status is None]
     if not any(answer.status is not None and answer.status.leader_id for answer in answers):
@@ -158,9 +161,12 @@ def _row(answer: StatusResult, lagging: Collection[int] = ()) -> tuple[str, ...]
     if status is None:
         return ("?", answer.endpoint, "no answer", *["-"] * (_HEADINGS.index("CLUSTER") - 3), "", "", "", "")
     down = ",".join(str(peer.node_id) for peer in status.peers if not peer.connected)
+    slow = ",".join(str(peer.node_id) for peer in status.peers if peer.round_trip > SLOW_ROUND_TRIP_S)
     is_learner = any(member.node_id == status.node_id and member.part == "learns" for member in status.members)
     if status.node_id in lagging:
         link = "behind"
+    elif slow:
+        link = f"slow to {slow}"
     elif status.peers:
         link = "ok"
     else:

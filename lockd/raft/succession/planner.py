@@ -14,8 +14,8 @@ log = structlog.get_logger("lockd.raft.succession")
 
 STEP_S = 0.1
 
-REPORT_TTL_S = 2.5
-"""Peers report once a second, and a report counts for this long."""
+REPORT_TTL_S, REPORT_TTL_SYNCS = 2.5, 2
+"""Peers report once a second, but not during a write. A report counts for this long plus this many of their syncs."""
 
 LAG_MAX = 1000
 """A node that lacks this many entries, or has yet to apply them, does not take over."""
@@ -95,7 +95,7 @@ class Planner:
         self.reports = {
             peer: report
             for peer, (received_at, report) in self._received.items()
-            if report and peer in connected and now - received_at < REPORT_TTL_S
+            if report and peer in connected and now - received_at < REPORT_TTL_S + REPORT_TTL_SYNCS * report.sync_s
         }
         if sync_s is not None:
             has_quorum = 2 * (len(connected & members.others) + 1) > len(members.config.voters)

@@ -14,6 +14,7 @@ from google.protobuf.message import DecodeError
 from lockd.access.admission import Admission
 from lockd.diagnosis.findings import NO_CONTACT, diagnose
 from lockd.diagnosis.health import StatusResult, health, why_no_leader
+from lockd.metrics.writes import HUNG_S
 from lockd.server.services.job_summary import summarize_jobs
 from lockd.server.services.status import TOTALS, ClusterService
 from lockd.serving.caller import Caller
@@ -66,7 +67,7 @@ class DiagnosisService:
             self._reports.pop(peer, None)
             return
         report = self._reports.setdefault(peer, _PeerReport())
-        has_returned = time.monotonic() - report.received_at > SERVING_FOR_S  # It may serve before its next status.
+        has_returned = self._age_s(report, report.received_at) > SERVING_FOR_S  # It may serve before its next status.
         report.status, report.received_at = status, time.monotonic()
         report.ahead_s.append(status.unix_ms / 1000 - time.time())
         if status.leader_id or has_returned:
@@ -74,17 +75,23 @@ class DiagnosisService:
 
     def serving_peers(self) -> set[int]:
         """Returns the IDs of the peers that have recently reported a leader, or have just come back."""
-        since = time.monotonic() - SERVING_FOR_S
-        return {peer for peer, report in self._reports.items() if report.had_leader_at > since}
+        return {peer for peer, each in self._reports.items() if self._age_s(each, each.had_leader_at) < SERVING_FOR_S}
 
     def peer_leaders(self) -> dict[int, int]:
         """Returns the leader of each peer whose status has arrived recently, or 0 for a peer that has none."""
-        since = time.monotonic() - CURRENT_FOR_S
-        return {peer: report.status.leader_id for peer, report in self._reports.items() if report.received_at > since}
+        return {
+            peer: report.status.leader_id
+            for peer, report in self._reports.items()
+            if self._age_s(report, report.received_at) < CURRENT_FOR_S
+        }
+
+    def _age_s(self, report: _PeerReport, since: float) -> float:
+        """Returns the time since a peer's status, less what slow disks explain. A node reads none while it writes."""
+        return time.monotonic() - since - self._admission.replica.writing_s - _delay_s(report.status)
 
     async def Diagnose(self, message: pb.DiagnoseRequest, caller: Caller) -> pb.DiagnoseResponse:  # noqa: N802 - gRPC's name
         own = self._cluster.status(caller)
-        found = [(own, self._result(own, 0.0)), *self._peers(own)]
+        found = [(own, self._result(own, 0.0, 0.0)), *self._peers(own)]
         answers = tuple(answer for _, answer in found)
         return pb.DiagnoseResponse(
             summary=health(answers) if own.leader_id else why_no_leader(answers),
@@ -103,7 +110,7 @@ class DiagnosisService:
         explained = {problem.node_id for problem in own.problems}  # An ignored peer is reported with its reason.
         for peer in others:
             report = self._reports.get(peer.node_id)
-            is_silent = report is not None and time.monotonic() - report.received_at > SILENT_AFTER_S
+            is_silent = report is not None and self._age_s(report, report.received_at) > SILENT_AFTER_S
             if is_silent or not peer.connected:
                 for entry in (peer, *(each for each in own.members if each.node_id == peer.node_id)):
                     entry.connected = False
@@ -115,12 +122,19 @@ class DiagnosisService:
                 status.CopyFrom(report.status)
                 for name in TOTALS if own.prefixes else ():
                     status.ClearField(name)
-                yield status, self._result(status, max(report.ahead_s))
+                round_trip_s = max((each.round_trip_us for each in own.peers), default=0) / 1e6
+                in_transit_s = _delay_s(status) + _delay_s(own) + round_trip_s
+                yield status, self._result(status, max(report.ahead_s), in_transit_s)
 
-    def _result(self, status: pb.StatusResponse, ahead_s: float) -> StatusResult:
+    def _result(self, status: pb.StatusResponse, ahead_s: float, in_transit_s: float) -> StatusResult:
         return StatusResult(
             self._cluster.addresses.get(status.node_id, ""),
             status_of(status),
             queried_at=status.unix_ms / 1000 - ahead_s,
-            uncertainty_s=CLOCK_UNCERTAINTY_S,
+            uncertainty_s=CLOCK_UNCERTAINTY_S + in_transit_s,
         )
+
+
+def _delay_s(status: pb.StatusResponse) -> float:
+    """Returns how long a node's disk may hold up the statuses that it sends or receives."""
+    return min(status.write_max_us / 1e6, HUNG_S)

@@ -10,7 +10,7 @@ from lockd.access.authorization import AccessPolicy
 from lockd.access.expiring_clients import ExpiringClient, ExpiringClients
 from lockd.machine.apply import VERSION
 from lockd.metrics.disk import Disk
-from lockd.metrics.writes import WriteMetrics
+from lockd.metrics.writes import WriteMetrics, write_time_s
 from lockd.raft.api import ReplicaApi
 from lockd.raft.safeguards.identity import format_id
 from lockd.raft.status import ReplicaStatus
@@ -121,7 +121,6 @@ class ClusterService:
         support = replica.version_support()
         state, scalars = replica.state, replica.state.scalars
         expires, space = self._expires(), self._disk.space()
-        median_s, longest_s = self._writes.latest
         return pb.StatusResponse(
             node_id=replica.me,
             version=self._version,
@@ -151,14 +150,15 @@ class ClusterService:
                     match_index=status.match_indexes[peer],
                     machine_version=support.peers.get(peer, 0) if replica.is_leader else 0,
                     http_address=self._web.get(peer, ""),
+                    round_trip_us=_microseconds(status.round_trips_s.get(peer, 0.0)),
                 )
                 for peer in sorted(status.others)
             ],
             unix_ms=int(time() * 1000),
             disk_free_bytes=space.free,
             disk_bytes=space.size,
-            write_us=int(median_s * 1e6),
-            write_max_us=int(longest_s * 1e6),
+            write_us=_microseconds(write_time_s(status.sync_s, replica.writing_s)),
+            write_max_us=_microseconds(self._writes.longest_s),
             members=list_members(replica.me, status, self.addresses),
             slow_disk=status.slow_disk,
             members_settled=status.is_settled,
@@ -192,6 +192,11 @@ class ClusterService:
 
     def _expiry(self, client: ExpiringClient) -> pb.Problem:
         return pb.Problem(kind="certificates", node_id=self._replica.me, message=client.message)
+
+
+def _microseconds(seconds: float) -> int:
+    """Converts a duration for a field of 32 bits, which ends at 71 minutes."""
+    return min(int(seconds * 1e6), 2**32 - 1)
 
 
 def _problems(status: ReplicaStatus) -> list[pb.Problem]:

@@ -70,6 +70,7 @@ def _peer(message: lockd_pb2.Peer) -> Peer:
         connected=message.connected,
         match_index=message.match_index,
         machine_version=message.machine_version,
+        round_trip=message.round_trip_us / 1e6,
     )
 
 

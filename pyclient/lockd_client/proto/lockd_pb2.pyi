@@ -2098,20 +2098,22 @@ class ResolveResponse(_message.Message):
     def __init__(self, kept: _Optional[bool] = ..., rejected: _Optional[bool] = ...) -> None: ...
 
 class Peer(_message.Message):
-    __slots__ = ("node_id", "address", "connected", "match_index", "http_address", "machine_version")
+    __slots__ = ("node_id", "address", "connected", "match_index", "http_address", "machine_version", "round_trip_us")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     CONNECTED_FIELD_NUMBER: _ClassVar[int]
     MATCH_INDEX_FIELD_NUMBER: _ClassVar[int]
     HTTP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     MACHINE_VERSION_FIELD_NUMBER: _ClassVar[int]
+    ROUND_TRIP_US_FIELD_NUMBER: _ClassVar[int]
     node_id: int
     address: str
     connected: bool
     match_index: int
     http_address: str
     machine_version: int
-    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[str] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., http_address: _Optional[str] = ..., machine_version: _Optional[int] = ...) -> None: ...
+    round_trip_us: int
+    def __init__(self, node_id: _Optional[int] = ..., address: _Optional[str] = ..., connected: _Optional[bool] = ..., match_index: _Optional[int] = ..., http_address: _Optional[str] = ..., machine_version: _Optional[int] = ..., round_trip_us: _Optional[int] = ...) -> None: ...
 
 class CreateTokenRequest(_message.Message):
     __slots__ = ("name", "role", "prefixes", "secret_sha256", "request")

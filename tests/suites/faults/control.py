@@ -181,4 +181,4 @@ def _is_expected(finding: dict[str, str]) -> bool:
         return Cause.DELAYED.problem in finding["what"]
     if finding["about"] == "quotas":  # The callers use up only the quota of KEPT.
         return "is nearly used up" in finding["what"] or f"{KEPT} is used up: {STEADY_PROCESSES} of" in finding["what"]
-    return finding["about"] == "disks" or "odd number" in finding["what"]
+    return finding["about"] in ("disks", "stalls") or "odd number" in finding["what"]

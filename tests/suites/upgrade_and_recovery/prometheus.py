@@ -20,8 +20,8 @@ from tests.support.ports import free_port
 SPEED = 5
 """All durations in the rules are divided by this. Restarts take their real time, so a higher value would page."""
 
-SLOW_MACHINE = {"LockdSlowDisk", "LockdSlowCalls"}
-"""These tickets can be true at any time."""
+SLOW_MACHINE = {"LockdSlowDisk", "LockdSlowCalls", "LockdClusterSlow"}
+"""These alerts can be true at any time."""
 
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 

@@ -9,6 +9,10 @@ const FINDINGS_SHOWN = 2;
 /** Turns the text of a finding into a sentence. */
 export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}${text.endsWith(".") ? "" : "."}`;
 
+/** Whether the node has found slow "disks" or "links". */
+const isSlow = (node, parts) =>
+  node.diagnosis.findings.some(({ about, what }) => about === parts && /\bslow\b/.test(what));
+
 /** Returns the content of the health bar: the state of each check, followed by the first problems.
  *
  *  `consoleUrl` is the URL of lockd's console, if the bar is on a page of another service.
@@ -28,7 +32,8 @@ export function health(node, consoleUrl = "") {
   const checks = [
     check("Nodes", [`${up} of ${voters} up`, up === voters ? "well" : "bad"]),
     check("Quorum", quorumState(node, up - needed, up === voters)),
-    check("Disks", diskState(nodes)),
+    check("Disks", isSlow(node, "disks") ? ["slow", "unwell"] : diskState(nodes)),
+    isSlow(node, "links") && check("Links", ["slow", "unwell"]),
     check("Quotas", quotaState(node.quotas), "quotas"),
     check("Certificates", certificateState(nodes)),
     jobStates.length > 0 && check("Jobs", [jobTrouble, "bad"], "jobs"),
