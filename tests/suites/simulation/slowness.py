@@ -5,6 +5,7 @@ slowness with all faults of run.py.
 """
 
 import asyncio
+import contextlib
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
@@ -14,7 +15,7 @@ from lockd.machine.commands import Barrier, Batch, CallId
 from lockd.raft import codec
 from lockd.raft.errors import RaftError
 from lockd.raft.journal import NO_OP
-from lockd_client import LockdError
+from lockd_client import LockdError, LockLost
 from tests.suites.simulation.mutants_of_slowness import SLOWNESS
 from tests.suites.simulation.node import SimNode
 from tests.suites.simulation.python_client import PythonProcess
@@ -47,14 +48,18 @@ class Program(PythonProcess):
 class Job(Program):
     """Holds one lock until it is told to stop."""
 
+    may_lose_lock = False
+
     async def _program(self) -> None:
         lock = self._client.lock(self.name, TTL_S)
         await lock.acquire()
-        while not self.stopping:
-            if not lock.owned:
-                raise Violation("the job has lost its lock")
+        while lock.owned and not self.stopping:
             await asyncio.sleep(0.5)
-        await lock.release()
+        if not lock.owned and not self.may_lose_lock:
+            raise Violation("the job has lost its lock")
+        self._referee.counts["jobs kept" if lock.owned else "jobs lost"] += 1
+        with contextlib.suppress(LockLost):
+            await lock.release()
 
 
 class Command(Program):
@@ -126,6 +131,7 @@ class ProgressSimulation(SlowSimulation):
         if self._leader() is not leader or leader.replica.engine.term != term:
             raise Violation(f"the leader has changed under {self._what}:{self._round_s}")
         if self._ending not in ("recovery", "stall"):
+            job.may_lose_lock = self._round_s > 1  # An election and a renewal take about eight rounds.
             self._replace(leader)
 
         self.clear_faults()
