@@ -101,9 +101,14 @@ class WatchedReplica(OpenReplica):
     def _has_work(self) -> bool:
         return self._ticker.is_requested if self.is_behind else super()._has_work
 
+    async def _write(self) -> None:
+        self._write_began_at = self._clock.monotonic()
+        await super()._write()
+
     @property
     def writing_s(self) -> float:
-        return 0.0  # the replica measures it in real time
+        """The replica's own measure is in real time."""
+        return 0.0 if self._writing_since is None else self._clock.monotonic() - self._write_began_at
 
     def fall_behind(self) -> None:
         """Stops applying entries, as if the node had a long backlog."""
