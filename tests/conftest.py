@@ -153,7 +153,7 @@ def collected_garbage() -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def restored_logging() -> Iterator[None]:
-    """Undoes a test's logging setup, such as that of `lockd serve`, which would change what later tests capture."""
+    """Undoes a test's logging setup, such as that of `lockd serve`, which would reach its file's later tests."""
     root, audit = logging.getLogger(), logging.getLogger("lockd.audit")
     handlers, levels = root.handlers[:], {logger: logger.level for logger in (root, audit)}
     yield
@@ -168,7 +168,8 @@ def restored_logging() -> Iterator[None]:
 def restored_structlog() -> Iterator[None]:
     """Undoes a test's configuration of structlog, without importing it for the tests that do not use it.
 
-    Even `structlog.testing.capture_logs()` leaves structlog configured, so that later nodes would log to stdout.
+    Even `structlog.testing.capture_logs()` leaves structlog configured, so that the file's later nodes would log to
+    stdout.
     """
     structlog = sys.modules.get("structlog")
     config = structlog.get_config() if structlog and structlog.is_configured() else None

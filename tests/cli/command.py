@@ -52,7 +52,8 @@ def run(node: FakeNode | str | None, *arguments: str, env: Mapping[str, str] | N
     endpoint = node.endpoint if isinstance(node, FakeNode) else node or NOWHERE
     with patch.multiple(child, Watchdog=NoWatchdog, Witness=lambda _group: None):
         result = CliRunner(env={"LOCKD_ENDPOINTS": endpoint, **(env or {})}).invoke(main, arguments)
-    kernel._prctl(kernel._PR_SET_CHILD_SUBREAPER, 0)  # Undoes `lockd run`, so as not to adopt later tests' orphans.
+    # Undoes `lockd run`. A subreaper adopts later tests' orphans, and those of any fork server that it has started.
+    kernel._prctl(kernel._PR_SET_CHILD_SUBREAPER, 0)
     assert result.exception is None or isinstance(result.exception, SystemExit), result.exception
     return result
 

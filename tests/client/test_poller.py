@@ -33,29 +33,22 @@ def renewals(node):
     return len(node.calls(lockd_pb2.RenewRequest))
 
 
+def threads_of_clients():
+    return [each.name for each in threading.enumerate() if each.name.startswith("lockd")]
+
+
 def starved_thread():
     """Keeps the poller's thread from doing anything, as a task that yields often does. The caller's loop can poll."""
     return poller.current().turn
 
 
-@pytest.mark.slow
-def test_clients_that_hold_and_watch_locks_share_one_thread_which_ends_with_them(node):
-    script = """
-        import contextlib, threading, time
-        from lockd_client import LockdClient
-
-        def wait_for_threads(*names):
-            while sorted(each.name for each in threading.enumerate()) != ["MainThread", *names]:
-                time.sleep(0.01)
-
-        with contextlib.ExitStack() as stack:
-            for number in range(4):
-                client = stack.enter_context(LockdClient(timeout=3600))
-                print(stack.enter_context(client.lock(f"a{number}", ttl=3600)).wanted.is_set())
-            wait_for_threads("lockd-client")
-        wait_for_threads()
-    """
-    assert run(script, node).split() == ["False"] * 4
+def test_clients_that_hold_and_watch_locks_share_one_thread(node):
+    with ExitStack() as stack:
+        for number in range(4):
+            client = stack.enter_context(LockdClient(node.endpoint))
+            assert not stack.enter_context(client.lock(f"a{number}")).wanted.is_set()
+        eventually(lambda: threads_of_clients() == ["lockd-client"])
+    eventually(lambda: not threads_of_clients())
 
 
 @pytest.mark.usefixtures("frequent_renewals")
@@ -436,17 +429,12 @@ def test_daemon_that_closes_all_descriptors_can_use_a_new_client_and_keeps_its_f
     assert [file.read_text() for file in tmp_path.glob("*.out")] == ["kept"] * 8
 
 
-@pytest.mark.slow
-def test_closing_the_last_client_waits_for_the_thread_to_end(node):
-    script = """
-        from lockd_client import LockdClient
-        from lockd_client._runtime import poller
-        poller.STOP_WAIT_S = 3600
-        with LockdClient(timeout=3600) as client:
-            client.status()
-        print(poller.current().is_stopped.is_set())
-    """
-    assert run(script, node) == "True\n"
+def test_closing_the_last_client_waits_for_the_thread_to_end(node, monkeypatch):
+    monkeypatch.setattr(poller, "STOP_WAIT_S", TIMEOUT_S)
+    eventually(poller.current().is_stopped.is_set)
+    with LockdClient(node.endpoint) as client:
+        client.status()
+    assert poller.current().is_stopped.is_set()
 
 
 async def test_many_async_clients_on_an_overloaded_event_loop_all_manage_to_connect(node):

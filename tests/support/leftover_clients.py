@@ -1,4 +1,4 @@
-"""A pytest plugin that disconnects the clients that a test, or a file's fixtures, have left open.
+"""A pytest plugin that disconnects the clients that a test has left open.
 
 A client that has a lease or an unconfirmed release keeps reconnecting after its server has stopped, even once it has
 been garbage-collected. It then reaches whichever server gets that port next, writes its warnings into another test's
@@ -35,12 +35,6 @@ def new_clients_disconnected() -> Iterator[None]:
         engine = transport.engine
         if engine not in earlier:
             transport.retarget(engine.links.picker.endpoints, engine.links.credentials)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def no_clients_left_by_file() -> Iterator[None]:
-    with new_clients_disconnected():
-        yield
 
 
 @pytest.fixture(autouse=True)

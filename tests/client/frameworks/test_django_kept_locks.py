@@ -1,8 +1,6 @@
 """Tests that a lock which is released inside a Django transaction stays held until that transaction ends."""
 
-import subprocess
-import sys
-import textwrap
+import os
 import unittest
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -28,7 +26,6 @@ from lockd_client import (
 from lockd_client.distributed_lock.choice import CHOICE
 from lockd_client.django import atomic_lock, get_client
 from tests.client.frameworks.django_settings import configure_django
-from tests.client.programs import PATH
 from tests.support.eventually import TIMEOUT_S, eventually
 
 KINDS: dict[str, Callable[[], Any]] = {
@@ -367,24 +364,16 @@ def test_distributed_lock_is_kept_with_lockd_and_refused_with_another_backend(se
         pass
 
 
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork")
 def test_forked_child_is_not_in_its_parents_transaction(tmp_path):
-    """Forks in a program of its own, because in this process the node's gRPC server can crash the child."""
-    program = """
-        import os
-        from django.conf import settings
-        from django.db import transaction
-        from lockd_client import distributed_lock
-
-        settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}})
-        distributed_lock.update_config([{"type": "file"}])
-        with transaction.atomic():
-            if not os.fork():
-                print(distributed_lock.get_lock(os.path.abspath("a")).acquire(), flush=True)
-                os._exit(0)
-            os.wait()
-        """
-    command = [sys.executable, "-c", textwrap.dedent(program)]
-    assert subprocess.check_output(command, cwd=tmp_path, env=PATH, text=True, timeout=TIMEOUT_S) == "True\n"
+    distributed_lock.update_config([{"type": "file"}])
+    with transaction.atomic():
+        if not (child := os.fork()):
+            try:
+                os._exit(not distributed_lock.get_lock(tmp_path / "a").acquire())
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
 
 
 def test_test_case_keeps_a_lock_only_for_the_transactions_of_the_code_under_test(server):

@@ -16,7 +16,6 @@ def server() -> Iterator[InProcessLockd]:
     trace._install_stack_protection()  # as a worker does
     with InProcessLockd() as server:
         yield server
-    trace.reset_worker_optimizations()
 
 
 @pytest.fixture
