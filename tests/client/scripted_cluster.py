@@ -52,6 +52,7 @@ class Client:
         self.states: list[State] = []
         self.pings = 0
         self.slow_node = ""
+        self.round_trip_s = 0.001  # between the nodes
         self._events: list[tuple[float, Callable[[], None]]] = []
 
     @property
@@ -195,6 +196,10 @@ class Client:
             term=self.term,
             machine_version=OLDEST_VERSION,
             cluster_id="c" * 16,
-            peers=[pb.Peer(address=address, connected=True) for address in NODES],
+            slow_disk="ten times" if node == self.slow_node else "",
+            peers=[
+                pb.Peer(node_id=number, address=address, connected=True, round_trip_us=int(1e6 * self.round_trip_s))
+                for number, address in enumerate(NODES, start=1)
+            ],
             members=[*members, pb.Member(node_id=9, address="waiting:1", part=pb.WAITS, connected=True)],
         )

@@ -168,3 +168,29 @@ def test_each_renewal_is_sent_once_while_commits_are_slow(commit_s: float) -> No
     client.run(105)
     assert [method for _, method in client.sent] == ["renew"] * 10
     assert client.states == []
+
+
+@pytest.mark.parametrize(
+    ("round_trip_s", "slow_node", "leader_s", "node"),
+    [(0.01, "", 0.001, "a:1"), (1, "", 0.001, "c:1"), (0.01, "a:1", 0.001, "c:1"), (1, "", SILENT, "a:1")],
+    ids=["fast", "slow link", "slow disk", "unreachable leader"],
+)
+def test_first_call_goes_to_the_leader_if_that_is_much_quicker_than_through_a_follower(
+    round_trip_s: float, slow_node: str, leader_s: float, node: str
+) -> None:
+    client = Client()
+    client.leader, client.round_trip_s, client.slow_node = "c:1", round_trip_s, slow_node
+    client.response_s["c:1"] = leader_s
+    assert client.call() < 0.3
+    assert client.sent == [(node, "is_locked")]
+
+
+def test_idle_holders_stay_spread_over_the_nodes_while_links_are_slow() -> None:
+    nodes = set()
+    for client in map(Client, range(8)):
+        client.round_trip_s = 1
+        client.hold()
+        client.run(60)
+        assert len(client.opened) <= 2
+        nodes.add(client.node)
+    assert len(nodes) > 1

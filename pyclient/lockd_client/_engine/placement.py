@@ -15,6 +15,16 @@ IDLE_AFTER_S. In between it stays where it is. Automatic renewals do not count.
 """
 REVIEW_S = 300.0
 """An idle client checks its place about this often, so that a new or restarted node gets its share of the clients."""
+SLOW_LINK_S = 0.25
+"""A follower that is this far from the leader is worth avoiding, because a call through it takes two round trips. The
+first calls wait this long for a connection to the leader.
+"""
+
+
+def is_detour(status: lockd_pb2.StatusResponse) -> bool:
+    """Returns whether a call would take much longer through the node that sent `status` than at the leader."""
+    round_trip_us = next((peer.round_trip_us for peer in status.peers if peer.node_id == status.leader_id), 0)
+    return status.leader_id != status.node_id and (bool(status.slow_disk) or round_trip_us >= 1e6 * SLOW_LINK_S)
 
 
 class Placement:
