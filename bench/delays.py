@@ -7,13 +7,19 @@ import os
 import selectors
 import subprocess
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import partial
+from pathlib import Path
 
+from tests.support.eventually import eventually
 from tests.support.ports import free_port
 
 HOST = "127.0.0.1"
 CHUNK_BYTES = 65536
+ATTACH_POLL_S = 0.005
+
+HANG_MS = 600_000
+"""A sync that is delayed by this much hangs until the end of the block."""
 
 THREAD_STARTS = "set_robust_list,sigaltstack"
 """New threads of C and Go programs make these system calls. strace stops a thread at every system call until it has
@@ -31,12 +37,19 @@ def with_slow_syncs(sync_ms: int) -> list[str]:
     return [*_strace(sync_ms), "-D", "--seccomp-bpf"] if sync_ms else []
 
 
-def slow_syncs(pid: int, sync_ms: int) -> contextlib.AbstractContextManager[None]:
-    """Makes each sync of a running process take `sync_ms` longer, until the block ends.
+@contextlib.contextmanager
+def slow_syncs(pids: Collection[int], sync_ms: int) -> Iterator[None]:
+    """Makes each sync of these running processes take `sync_ms` longer. The end of the block cuts that delay short.
 
-    This needs permission to trace the process, and also slows its other system calls a little.
+    This needs permission to trace the processes, and also slows their other system calls a little.
     """
-    return _running([*_strace(sync_ms), "-p", str(pid)])
+    with _running([*_strace(sync_ms), *(f"--attach={pid}" for pid in pids)]) as strace:
+        eventually(lambda: strace.poll() is not None or all(map(_is_traced, pids)), every_s=ATTACH_POLL_S)
+        yield
+
+
+def _is_traced(pid: int) -> bool:
+    return "TracerPid:\t0\n" not in Path(f"/proc/{pid}/status").read_text()
 
 
 @contextlib.contextmanager
@@ -51,11 +64,11 @@ def slow_network(ports: Iterable[int], round_trip_ms: int) -> Iterator[dict[int,
 
 
 @contextlib.contextmanager
-def _running(command: list[str]) -> Iterator[None]:
+def _running(command: list[str]) -> Iterator[subprocess.Popen[bytes]]:
     """Runs a program during the block. Raises RuntimeError if it ended early, because its delay was then missing."""
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, start_new_session=True) as process:
         try:
-            yield
+            yield process
             if process.poll() is not None:
                 raise RuntimeError(f"{' '.join(command)} ended early, with exit code {process.returncode}")
         finally:

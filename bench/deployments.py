@@ -154,7 +154,7 @@ async def slow_down(service: Lockd | EtcdService, options: argparse.Namespace) -
     """Slows down the leader's disk while the clients work, and while one more client holds a lock."""
     async with service.lockers(options.clients) as lockers, service.holding("held", HELD_TTL_S) as is_held:
         before = await sample(lockers, options.seconds)
-        with slow_syncs(service.pids()["leader"], SLOW_SYNC_MS):
+        with slow_syncs([service.pids()["leader"]], SLOW_SYNC_MS):
             after = await sample(lockers, 3 * options.seconds)
             return Slowdown(before, after, lost_lock=not await is_held())
 

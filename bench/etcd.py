@@ -1,9 +1,9 @@
-"""Runs a three-node etcd cluster from the operating system's package, and provides a client of its Lock service."""
+"""Runs an etcd cluster from the operating system's package, and provides a client of its Lock service."""
 
 import asyncio
 import contextlib
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
 from pathlib import Path
 from types import TracebackType
@@ -13,6 +13,7 @@ import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from bench.workers import Hold
+from tests.suites.faults.network import Host
 from tests.support.eventually import eventually
 from tests.support.ports import free_port
 
@@ -38,7 +39,7 @@ _FIELDS: dict[str, dict[str, tuple[int, Any]]] = {
     "TxnRequest": {"success": (2, "[Change")},
     "RangeRequest": {"key": (1, _TYPE.TYPE_BYTES), "range_end": (2, _TYPE.TYPE_BYTES), "limit": (3, _TYPE.TYPE_INT64)},
     "Header": {"member": (2, _TYPE.TYPE_UINT64)},
-    "Status": {"header": (1, "Header"), "leader": (4, _TYPE.TYPE_UINT64)},
+    "Status": {"header": (1, "Header"), "leader": (4, _TYPE.TYPE_UINT64), "term": (6, _TYPE.TYPE_UINT64)},
     "Pair": {"key": (1, _TYPE.TYPE_BYTES)},
     "RangeResponse": {"pairs": (2, "[Pair"), "more": (3, _TYPE.TYPE_BOOL)},
 }
@@ -65,17 +66,18 @@ M = _messages()
 
 
 class Etcd:
-    """A three-node etcd cluster with its data in `folder`.
+    """An etcd cluster with its data in `folder`. It has a node on each of `hosts`, or else three on loopback.
 
     `under` is a wrapper command, which must turn into the node's process.
     """
 
-    def __init__(self, folder: Path, *, under: Sequence[str] = ()) -> None:
+    def __init__(self, folder: Path, *, under: Sequence[str] = (), hosts: Iterable[Host] = ()) -> None:
         self.folder = folder
         self._under = under
+        self._hosts = {f"etcd{number}": host for number, host in enumerate(hosts, start=1)}
         self.behind_proxy: dict[int, int] = {}
         """Maps each peer port that a proxy occupies to the port on which the node listens instead."""
-        self.ports = {f"etcd{number}": (free_port(), free_port()) for number in (1, 2, 3)}
+        self.ports = {name: (free_port(), free_port()) for name in self._hosts or ("etcd1", "etcd2", "etcd3")}
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         folder.mkdir(parents=True)
 
@@ -96,22 +98,23 @@ class Etcd:
 
     def start(self, name: str) -> None:
         client_port, peer_port = self.ports[name]
-        client, peer = self._url(client_port), self._url(peer_port)
-        cluster = ",".join(f"{each}={self._url(port)}" for each, (_, port) in self.ports.items())
+        client, peer = self._url(name, client_port), self._url(name, peer_port)
+        cluster = ",".join(f"{each}={self._url(each, port)}" for each, (_, port) in self.ports.items())
         options = {
             "name": name,
             "data-dir": str(self.folder / name),
             "listen-client-urls": client,
             "advertise-client-urls": client,
-            "listen-peer-urls": self._url(self.behind_proxy.get(peer_port, peer_port)),
+            "listen-peer-urls": self._url(name, self.behind_proxy.get(peer_port, peer_port)),
             "initial-advertise-peer-urls": peer,
             "initial-cluster": cluster,
             "quota-backend-bytes": str(QUOTA_BYTES),
             "log-level": "error",
         }
+        on_host = self._hosts[name].under if self._hosts else []
         with (self.folder / f"{name}.log").open("ab") as log:
             self.processes[name] = subprocess.Popen(
-                [*self._under, "etcd", *(f"--{option}={value}" for option, value in options.items())],
+                [*on_host, *self._under, "etcd", *(f"--{option}={value}" for option, value in options.items())],
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
@@ -126,12 +129,15 @@ class Etcd:
         self.processes[name].kill()
         self.processes[name].wait()
 
-    def _url(self, port: int) -> str:
-        return f"http://127.0.0.1:{port}"
+    def _address(self, name: str) -> str:
+        return self._hosts[name].address if self._hosts else "127.0.0.1"
+
+    def _url(self, name: str, port: int) -> str:
+        return f"http://{self._address(name)}:{port}"
 
     def endpoints(self, *names: str) -> list[str]:
         """Returns the client addresses of these nodes, or of all."""
-        return [f"127.0.0.1:{self.ports[name][0]}" for name in names or self.ports]
+        return [f"{self._address(name)}:{self.ports[name][0]}" for name in names or self.ports]
 
     def _statuses(self) -> dict[str, Any]:
         """Returns the status of each node that answers, by its name."""
@@ -147,6 +153,10 @@ class Etcd:
         """Returns the name of the leader, or an empty string if there is none."""
         statuses = self._statuses()
         return next((name for name, status in statuses.items() if status.leader == status.header.member), "")
+
+    def term(self) -> int:
+        """Returns the highest term among the nodes that answer, or 0 if none does."""
+        return max((status.term for status in self._statuses().values()), default=0)
 
 
 def _unary(channel: Any, path: str, request: str, response: str) -> Any:

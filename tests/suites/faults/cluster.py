@@ -1,14 +1,27 @@
-"""Configures a cluster that every kind of client can use."""
+"""Configures clusters for the hosts of a `Network`."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
+from pathlib import Path
 
-from tests.support.cluster import Cluster
+from tests.suites.faults.network import HOST_ADDRESS, Network
+from tests.support.cluster import Cluster, new_secret
 from tests.support.ports import free_port
 
 EVENTS_KEPT = 200_000
 """At full load, this many events let a watch resume after the longest outage."""
+
+
+def plain_cluster(folder: Path, network: Network, under: Sequence[str] = ()) -> Cluster:
+    """Configures a node without TLS for each host, with the default settings. `under` wraps each node's command."""
+    return Cluster(
+        folder,
+        len(network.nodes),
+        host=HOST_ADDRESS,
+        settings={"insecure": True, "peer_secret": new_secret()},
+        under=lambda id: [*network.nodes[id].under, *under],
+    )
 
 
 class FullCluster(Cluster):

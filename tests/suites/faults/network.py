@@ -1,4 +1,4 @@
-"""Builds hosts from network namespaces, and drops the packets between them with nftables.
+"""Builds hosts from network namespaces, and drops or delays the packets between them.
 
 `run_isolated()` starts a program in network and process namespaces of its own. The bridge exists only there, so no
 packet can leave, this machine's firewall is untouched, and every process ends with the program. Packets are dropped on
@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.suites.faults.delay_line import delay_line
 from tests.support.cluster import ROOT
 from tests.support.eventually import TIMEOUT_S
 
@@ -33,7 +34,8 @@ OWN_NETWORK = ("unshare", "--net") if os.geteuid() == 0 else ("unshare", "--net"
 INIT = ("bash", "-c", '"$@"; exit $?', "init")
 """Process 1 has to reap the orphans of its namespace."""
 
-BRIDGE_ADDRESS = "10.77.0.254"
+HOST_ADDRESS = "10.77.0.{id}"
+BRIDGE_ADDRESS = HOST_ADDRESS.format(id=254)
 CLONE_NEWNET = 0x40000000
 
 
@@ -67,14 +69,17 @@ def run_isolated(module: str, arguments: Sequence[str], *, capture: bool = False
     return _run_in_namespaces([sys.executable, "-m", module, *arguments], capture=capture)
 
 
-def _run_in_namespaces(program: Sequence[str], *, capture: bool) -> subprocess.CompletedProcess[str]:
+def isolated(program: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+    """Returns the command and the environment that run a program as `run_isolated()` does."""
     namespaces = [*OWN_NETWORK, "--pid", "--fork", "--kill-child", "--mount-proc"]
-    command = ["setpriv", "--pdeathsig", "KILL", *namespaces, *INIT, *program]
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+    return ["setpriv", "--pdeathsig", "KILL", *namespaces, *INIT, *program], environment | {"PATH": SEARCH_PATH}
+
+
+def _run_in_namespaces(program: Sequence[str], *, capture: bool) -> subprocess.CompletedProcess[str]:
+    command, environment = isolated(program)
     output = subprocess.PIPE if capture else None
-    return subprocess.run(
-        command, cwd=ROOT, env=environment | {"PATH": SEARCH_PATH}, text=True, stdout=output, stderr=output
-    )
+    return subprocess.run(command, cwd=ROOT, env=environment, text=True, stdout=output, stderr=output)
 
 
 def _run(*command: str, input: str = "") -> str:
@@ -92,7 +97,7 @@ class Host:
     """A network namespace with one interface on the bridge."""
 
     def __init__(self, name: str, number: int) -> None:
-        self.name, self.address, self._number = name, f"10.77.0.{number}", number
+        self.name, self.address, self._number = name, HOST_ADDRESS.format(id=number), number
         self._firewalls = 0
         self.power_on()
 
@@ -207,6 +212,13 @@ class Network:
             yield
         finally:
             _run("nft", "flush", "ruleset")
+
+    @contextmanager
+    def delaying(self, hosts: Sequence[Host], round_trip_s: float) -> Iterator[None]:
+        """Adds this much to each round trip between two of these hosts during the block. It excludes `dropping()`."""
+        interfaces = {host.address: host.name for host in hosts}
+        with delay_line(interfaces, round_trip_s / 2), self.dropping(Drop(hosts, hosts)):
+            yield
 
     def dropped(self) -> int:
         """Returns the number of packets that the current rules have dropped."""
