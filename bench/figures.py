@@ -4,6 +4,7 @@ import importlib.metadata
 import math
 import os
 import platform
+import random
 import statistics
 import subprocess
 import sys
@@ -18,6 +19,7 @@ import psutil
 from lockd.persistence.leveldb import plyvel
 
 BUSY_OVER_S = 1.0
+RESAMPLES = 2000
 
 SHOWN = ("grpcio", "h2", "protobuf", "uvloop", plyvel.__name__.replace("_", "-"))
 
@@ -80,6 +82,25 @@ def median_interval(values: Sequence[float]) -> tuple[float, float]:
     tails = accumulate(math.comb(size, below) for below in range(size))
     rank = sum(40 * tail <= 2**size for tail in tails)
     return ordered[rank], ordered[-1 - rank]
+
+
+def trimmed_mean(values: Sequence[float]) -> float:
+    """Returns the mean without the lowest and the highest tenth. Unlike the median, it is steady with two peaks."""
+    cut = len(values) // 10
+    return statistics.fmean(sorted(values)[cut : len(values) - cut])
+
+
+def ratio_interval(these: Sequence[float], those: Sequence[float]) -> tuple[float, float]:
+    """Returns a 95 % bootstrap interval for the ratio of two trimmed means. It is infinite below four values each."""
+    if min(len(these), len(those)) < 4:
+        return 0.0, math.inf
+    rng = random.Random(0)
+    ratios = [
+        trimmed_mean(rng.choices(these, k=len(these))) / trimmed_mean(rng.choices(those, k=len(those)))
+        for _ in range(RESAMPLES)
+    ]
+    low, *_, high = statistics.quantiles(ratios, n=40)
+    return low, high
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -1,10 +1,10 @@
-"""Measures how long no lock is granted after the leader is killed or frozen, for lockd, etcd and ZooKeeper."""
+"""Measures how long no lock is granted after the leader has failed, for lockd, etcd and ZooKeeper."""
 
 import contextlib
 import itertools
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 
 import grpc
@@ -34,32 +34,41 @@ def _gap(take: Callable[[int], None], kill: Callable[[], object]) -> float:
     """Takes locks continuously, kills the leader meanwhile, and returns the longest interval between two grants."""
     for number in range(SETTLED):
         take(number)
-    taken = [time.monotonic()]
     kill()
+    taken = [time.monotonic()]
     end = taken[0] + AFTER_S
     for number in itertools.count(SETTLED):
         if len(taken) > SETTLED and taken[-1] > end:
             break
-        assert time.monotonic() < taken[-1] + WITHIN_S, "nobody got a lock after the leader was killed"
+        assert time.monotonic() < taken[-1] + WITHIN_S, "nobody got a lock after the leader had failed"
         with contextlib.suppress(LockdError, grpc.RpcError, KazooException):
             take(number)
             taken.append(time.monotonic())
     return max(after - before for before, after in itertools.pairwise(taken))
 
 
+def gap_during(cluster: Cluster, fault: Callable[[int], contextlib.AbstractContextManager[None]]) -> float:
+    """Measures one gap of lockd. `fault` breaks the node with the given ID during its block."""
+    leader = cluster.wait_until_healthy()
+    with (
+        contextlib.ExitStack() as broken,
+        blocking_lockd_client(cluster.endpoints(leader, *cluster.others(leader))) as hold,
+    ):
+        return _gap(partial(_take, hold), lambda: broken.enter_context(fault(leader)))
+
+
+@contextlib.contextmanager
+def killed(cluster: Cluster, id: int) -> Iterator[None]:
+    """Kills a node without waiting for its end, and restarts it after the block."""
+    cluster.nodes[id].send(signal.SIGKILL)
+    yield
+    cluster.wait_for_exit(id)
+    cluster.start(id)
+
+
 def gap_of_lockd(cluster: Cluster, fault: signal.Signals) -> float:
     """Measures one gap of lockd, and then brings the old leader back."""
-    leader = cluster.wait_until_healthy()
-    process = cluster.nodes[leader].process
-    assert process is not None
-    with blocking_lockd_client(cluster.endpoints(leader, *cluster.others(leader))) as hold:
-        gap = _gap(partial(_take, hold), partial(process.send_signal, fault))
-    if fault is signal.SIGSTOP:
-        process.send_signal(signal.SIGCONT)
-    else:
-        cluster.wait_for_exit(leader)
-        cluster.start(leader)
-    return gap
+    return gap_during(cluster, cluster.paused if fault is signal.SIGSTOP else partial(killed, cluster))
 
 
 def _of_etcd(etcd: Etcd, fault: signal.Signals) -> float:

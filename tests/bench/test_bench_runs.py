@@ -151,6 +151,17 @@ def test_regression_benchmark_prints_a_ratio_for_each_shape_and_the_failover_tim
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long_bench
+@pytest.mark.linux
+def test_failover_benchmark_prints_a_ratio_for_each_fault_and_for_the_expiry(tmp_path):
+    few = ("--rounds", "1", "--clusters", "1", "--leases", "300")
+    table = rows(printed("failovers", *few, "--folder", str(tmp_path)))
+    assert all(float(table[part][3]) > 0 for part in ("killed", "frozen", "cut-off", "hung-disk", "expiry"))
+    for part in ("frozen", "cut-off", "hung-disk"):
+        assert all(float(cell.split()[0]) >= 300 for cell in table[part][:2]), "the fault must cause an election"
+    assert list(tmp_path.iterdir()) == []
+
+
 @pytest.mark.long("runs a benchmark")
 def test_startup_benchmark_prints_its_table(tmp_path):
     table = rows(printed("startup", "--rounds", "1", "--folder", str(tmp_path)))
