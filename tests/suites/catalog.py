@@ -90,6 +90,12 @@ SUITES = [
         "--first",
     ),
     Suite(
+        "slow-cluster",
+        "Commands run and jobs keep their locks on slow disks and links, beside etcd.",
+        8,
+        ("tests.suites.slow_cluster.run",),
+    ),
+    Suite(
         "upgrade-and-recovery",
         "The manual's upgrade, rollback, repair and restore work while locks are held.",
         8,
