@@ -2,7 +2,7 @@
 
 The manual says to choose a TTL of twice the longest outage plus ten seconds. For a shorter TTL it promises nothing once
 any node fails. Outages are measured, as gaps between the responses that a reader at each node gets, so they include
-slow disks and slow elections.
+slow elections. Slow disks and links delay a renewal even if they leave no such gap, so they count as an outage too.
 """
 
 import math
@@ -23,11 +23,20 @@ Under load, short stalls follow each other. A renewal needs many turns, so it is
 """
 LEAD_S = 1.0
 """A loss is blamed on what happened during the holder's last TTL, and for this long before it."""
+DELAYS_PER_OUTAGE = 4
+"""Slow disks or links count as an outage of this many times their delay, however long they last."""
 
 
 class Span(NamedTuple):
     began: float
     ended: float
+
+
+class SlowSpan(NamedTuple):
+    """A period in which each sync, or each round trip between nodes, took `delay_s` longer."""
+
+    span: Span
+    delay_s: float
 
 
 class Health(Enum):
@@ -46,16 +55,21 @@ HEALTHY = (Health.UNDISTURBED, Health.SHORT_OUTAGE)
 class Conditions:
     """Contains the outages and stalls of a run. `responses` has the times at which each node answered a read."""
 
-    def __init__(self, responses: Sequence[Sequence[float]], stalls: Sequence[Span]) -> None:
+    def __init__(
+        self, responses: Sequence[Sequence[float]], stalls: Sequence[Span], slow: Sequence[SlowSpan] = ()
+    ) -> None:
         self._of_a_node = [gap for times in responses for gap in _gaps(times)]
         self._of_the_cluster = _gaps(time for times in responses for time in times)
         self._stalls = stalls
+        self._slow = slow
 
     def health_of(self, belief: Belief) -> Health:
         """Judges a lost holder by the time before its loss, and any other by its whole hold."""
         period = Span((belief.until - belief.ttl_s if belief.is_lost else belief.began) - LEAD_S, belief.left)
         survives_s = (belief.ttl_s - RECONNECT_S) / 2
         outage_s = max(_lengths(self._of_the_cluster if survives_s > GAP_S else self._of_a_node, period))
+        delay_s = max((each.delay_s for each in self._slow if _overlap(each.span, period)), default=0)
+        outage_s = max(outage_s, DELAYS_PER_OUTAGE * delay_s)
         if belief.is_cut_off:
             return Health.CUT_OFF
         stalls_s = _lengths(self._stalls, period)
@@ -83,5 +97,8 @@ def _gaps(times: Iterable[float]) -> list[Span]:
 
 def _lengths(spans: Iterable[Span], period: Span) -> list[float]:
     """Returns the whole length of each span that overlaps a period, or a single 0 if none does."""
-    overlapping = (span for span in spans if span.began < period.ended and period.began < span.ended)
-    return [span.ended - span.began for span in overlapping] or [0.0]
+    return [span.ended - span.began for span in spans if _overlap(span, period)] or [0.0]
+
+
+def _overlap(one: Span, other: Span) -> bool:
+    return one.began < other.ended and other.began < one.ended

@@ -35,11 +35,11 @@ PLANTS = [*plants.IN_NODES, *plants.IN_CLIENT]
 )
 @click.option("--isolated", is_flag=True, hidden=True)
 def main(seeds: int, first: int, minutes: float, plant: str | None, isolated: bool) -> None:
-    """Check locks, waits, leases, sessions and lock objects while real nodes are killed, frozen and cut off.
+    """Check locks, waits, leases, sessions and lock objects while real nodes are killed, frozen, cut off and slow.
 
     The check runs in network namespaces of its own, so it needs Linux, and root or user namespaces.
     """
-    if missing := missing_packages():
+    if missing := missing_packages() + ([] if shutil.which("strace") or not minutes else ["strace"]):
         raise click.ClickException(f"some programs are missing: apt-get install {' '.join(missing)}")
     if not isolated:
         sys.exit(run_isolated("tests.suites.linearizability.run", [*sys.argv[1:], "--isolated"]).returncode)

@@ -7,7 +7,7 @@ import pytest
 from tests.suites.linearizability import plants
 from tests.suites.linearizability.beliefs import check_beliefs, check_order
 from tests.suites.linearizability.counts import count_beliefs
-from tests.suites.linearizability.health import Conditions, Health, Span, check_health
+from tests.suites.linearizability.health import Conditions, Health, SlowSpan, Span, check_health
 from tests.suites.linearizability.history import Belief, Call, Get, Holder, List, Violation, Waiter
 
 ANN = Holder("a", "EXCLUSIVE", "ann", 1)
@@ -25,11 +25,13 @@ def loss(ttl_s: float) -> Belief:
     return Belief(ANN, ttl_s, began=10, until=90, left=90, is_lost=True, error="No renewal succeeded.")
 
 
-def conditions(*outages: Span, nodes: int = 3, stalls: tuple[Span, ...] = ()) -> Conditions:
+def conditions(
+    *outages: Span, nodes: int = 3, stalls: tuple[Span, ...] = (), slow: tuple[SlowSpan, ...] = ()
+) -> Conditions:
     """Returns the conditions of a run of 100 seconds, in which this many of three nodes had the outages."""
     always = [tenth / 10 for tenth in range(1000)]
     interrupted = [time for time in always if not any(span.began < time < span.ended for span in outages)]
-    return Conditions([interrupted] * nodes + [always] * (3 - nodes), stalls)
+    return Conditions([interrupted] * nodes + [always] * (3 - nodes), stalls, slow)
 
 
 @pytest.mark.parametrize(
@@ -80,6 +82,8 @@ def test_lock_object_that_had_to_ask_again_has_overtaken_nobody():
         (loss(30), conditions(Span(70, 79.9))),
         (loss(30), conditions(Span(60, 95), nodes=1)),
         (loss(30), conditions(Span(20, 50), stalls=(Span(20, 50), Span(80, 81)))),
+        (loss(30), conditions(slow=(SlowSpan(Span(20, 95), delay_s=2),))),
+        (loss(2), conditions(slow=(SlowSpan(Span(20, 80), delay_s=2),))),
     ],
 )
 def test_loss_of_a_healthy_holder_fails(lost, during):
@@ -94,6 +98,8 @@ def test_loss_of_a_healthy_holder_fails(lost, during):
         (loss(30), conditions(Span(70, 80.1)), Health.LONG_OUTAGE),
         (loss(30), conditions(Span(40, 61)), Health.LONG_OUTAGE),
         (loss(2), conditions(Span(88, 89), nodes=1), Health.LONG_OUTAGE),
+        (loss(2), conditions(slow=(SlowSpan(Span(80, 95), delay_s=0.1),)), Health.LONG_OUTAGE),
+        (loss(20), conditions(slow=(SlowSpan(Span(80, 95), delay_s=2),)), Health.LONG_OUTAGE),
         (loss(2), conditions(stalls=(Span(88, 88.3),)), Health.STALL),
         (loss(16), conditions(stalls=(Span(80, 81.9), Span(82, 83.9), Span(84, 85.9))), Health.STALL),
         (replace(loss(30), is_cut_off=True), conditions(), Health.CUT_OFF),

@@ -1,4 +1,4 @@
-"""Records the history of a real cluster under faults from the fault runner, and checks it."""
+"""Records the history of a real cluster under faults, and checks it."""
 
 import textwrap
 import time
@@ -16,6 +16,7 @@ from tests.suites.linearizability.checker import check
 from tests.suites.linearizability.counts import ACROSS_ELECTIONS, count_beliefs, count_calls, missing
 from tests.suites.linearizability.endings import call_replaced_leader, let_last_leases_expire
 from tests.suites.linearizability.health import Health, check_health
+from tests.suites.linearizability.slowness import SLOW_FAULTS
 from tests.suites.linearizability.turns import OBJECTS, TTL_S
 from tests.suites.linearizability.workload import Workload, running_workload
 from tests.support.cluster import Cluster
@@ -23,7 +24,8 @@ from tests.support.eventually import eventually, sleep_in_real_time
 
 FIRST_FAULTS = ("kill-leader", "pause-leader", "isolate-leader")
 """Even the shortest run has these faults."""
-ALL_FAULTS = (*FIRST_FAULTS, "kill", "kill-all", "stop-leader", "pause", "isolate", "one-way-loss", "partial-partition")
+OTHER_FAULTS = ("kill", "kill-all", "stop-leader", "pause", "isolate", "one-way-loss", "partial-partition")
+ALL_FAULTS = (*FIRST_FAULTS, *OTHER_FAULTS, *SLOW_FAULTS)
 
 COMPACT_ENTRIES = 100
 """The log is so short that a node often has to catch up from a snapshot."""
@@ -58,9 +60,10 @@ def run_trial(network: Network, folder: Path, seed: int, seconds: float, node_wr
         with running_workload(cluster, network, seed) as workload:
             operator.workload = workload
             _wait_for_every_kind(workload)
-            for name in _schedule(Random(f"order/{seed}"), until=workload.began + seconds):
-                faults.append((time.monotonic() - workload.began, name))
-                FAULTS[name].inject(operator)
+            for name in _schedule(Random(f"order/{seed}"), workload.began, seconds):
+                began = time.monotonic() - workload.began
+                what = SLOW_FAULTS[name](operator, workload) if name in SLOW_FAULTS else FAULTS[name].inject(operator)
+                faults.append((began, f"{name}: {what}"))
                 cluster.wait_until_healthy()
                 workload.wait_for_every_node()
             workload.finish()
@@ -98,12 +101,14 @@ def _wait_for_every_kind(workload: Workload) -> None:
         eventually(is_complete, every_s=0.5)
 
 
-def _schedule(rng: Random, until: float) -> Iterator[str]:
-    """Yields the first faults, and then rounds of all faults in random order until the time is up."""
+def _schedule(rng: Random, began: float, seconds: float) -> Iterator[str]:
+    """Yields the first faults, the slow ones in a full run, and then rounds of all faults until the time is up."""
     yield from rng.sample(FIRST_FAULTS, len(FIRST_FAULTS))
+    if seconds >= FULL_RUN_S:
+        yield from rng.sample([*SLOW_FAULTS], len(SLOW_FAULTS))
     while True:
         for name in rng.sample(ALL_FAULTS, len(ALL_FAULTS)):
-            if time.monotonic() >= until:
+            if time.monotonic() >= began + seconds:
                 return
             yield name
 

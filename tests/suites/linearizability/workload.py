@@ -13,7 +13,7 @@ from tests.suites.faults.network import Network
 from tests.suites.linearizability import turns
 from tests.suites.linearizability.busy_holders import BusyProcess
 from tests.suites.linearizability.client import Client
-from tests.suites.linearizability.health import Conditions, Span
+from tests.suites.linearizability.health import Conditions, SlowSpan, Span
 from tests.suites.linearizability.history import Belief, Call
 from tests.suites.linearizability.library_client import LibraryClient
 from tests.suites.linearizability.lock_objects import (
@@ -50,6 +50,7 @@ class Workload:
         self._probes: list[Client] = []
         self._programs: list[Program | BusyProcess] = []
         self._stalls: list[Span] = []
+        self._slow: list[SlowSpan] = []
         self._nodes = nodes
         self._endpoints = endpoints
         self._seed = seed
@@ -142,7 +143,15 @@ class Workload:
         return sorted((belief for program in self._programs for belief in program.beliefs), key=lambda each: each.began)
 
     def conditions(self) -> Conditions:
-        return Conditions([[call.answered for call in probe.calls] for probe in self._probes], [*self._stalls])
+        responses = [[call.answered for call in probe.calls] for probe in self._probes]
+        return Conditions(responses, [*self._stalls], self._slow)
+
+    @contextmanager
+    def slowed_by(self, delay_s: float) -> Iterator[None]:
+        """Records that disks or links have this delay during the block."""
+        began = time.monotonic() - self.began
+        yield
+        self._slow.append(SlowSpan(Span(began, time.monotonic() - self.began), delay_s))
 
     def wait_for(self, clients: Sequence[Client]) -> None:
         """Waits until each of these clients has had another response."""
