@@ -30,8 +30,6 @@ class Case(NamedTuple):
     """The number of further clients that only renew a lock."""
     queuers: int = 0
     """The number of further users whose commands all need the same lock."""
-    is_promised: bool = True
-    """Whether lockd must keep serving. Otherwise only two holders of one lock, or no recovery, fail the case."""
 
     @property
     def name(self) -> str:
@@ -50,11 +48,11 @@ CASES = {
     for case in (
         Case(Slow.DISKS, 1),
         Case(Slow.DISKS, 2),
-        Case(Slow.DISKS, 3, is_promised=False),
+        Case(Slow.DISKS, 3),
         Case(Slow.FOLLOWERS, 1),
-        Case(Slow.FOLLOWERS, 2, is_promised=False),
+        Case(Slow.FOLLOWERS, 2),
         Case(Slow.LINKS, 1),
-        Case(Slow.LINKS, 2, is_promised=False),
+        Case(Slow.LINKS, 2),
         Case(Slow.STALL, 5),
         Case(Slow.DISKS, 1, kills_leader=True),
         Case(Slow.LINKS, 1, kills_leader=True),
@@ -99,7 +97,7 @@ class Result:
 
 
 def problems(case: Case, result: Result) -> Iterator[str]:
-    """Yields each way in which a result fails its case. An election in a slow cluster may fail calls and holders."""
+    """Yields each way in which a result fails its case. The death of a slow leader may fail calls and holders."""
     if result.overlaps:
         yield f"{result.overlaps} queued commands overlapped with another"
     if not result.has_recovered:
@@ -107,7 +105,7 @@ def problems(case: Case, result: Result) -> Iterator[str]:
     if case.kills_leader:
         if result.resumed_s is None or result.resumed_s > RESUMES_WITHIN_S:
             yield f"no command ran within {RESUMES_WITHIN_S:g} s after the leader was killed"
-    elif case.is_promised:
+    else:
         yield from (f"a command failed: {error}" for error in result.commands.errors + result.queued.errors)
         if result.job_error:
             yield f"the job lost its lock: {result.job_error}"

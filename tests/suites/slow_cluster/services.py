@@ -17,6 +17,7 @@ from tests.support.eventually import TIMEOUT_S, eventually
 
 TTL_S = 30
 CALL_S = 30
+"""The time limit of a whole command. Within it, each call of `lockd run` has its default timeout."""
 
 
 class Service(Protocol):
@@ -46,7 +47,7 @@ class LockdService:
         self.holder: Callable[[Sequence[str], int, int], Awaitable[Condition]] = lockd_holder
 
     def locked(self, name: str, *command: str) -> list[str]:
-        return [sys.executable, "-m", "lockd", "run", name, f"--ttl={TTL_S}s", f"--timeout={CALL_S}s", "--", *command]
+        return [sys.executable, "-m", "lockd", "run", name, f"--ttl={TTL_S}s", "--", *command]
 
     def is_held(self, name: str) -> bool:
         with self._cluster.client(timeout=TIMEOUT_S) as client:

@@ -20,9 +20,8 @@ FAILED = Commands(errors=["exit code 69"])
         ("disks:1+kill", Result(FAILED, resumed_s=29, job_error="no renewal"), []),
         ("disks:1+kill", Result(resumed_s=31), ["no command ran within 30 s after the leader was killed"]),
         ("disks:1+kill", Result(), ["no command ran within 30 s after the leader was killed"]),
-        ("disks:3", Result(FAILED, job_error="no renewal"), []),
-        ("disks:3", Result(overlaps=2), ["2 queued commands overlapped with another"]),
-        ("disks:3", Result(has_recovered=False), ["a command failed after the recovery"]),
+        ("links:1+queue", Result(overlaps=2), ["2 queued commands overlapped with another"]),
+        ("links:1+kill", Result(resumed_s=5, has_recovered=False), ["a command failed after the recovery"]),
     ],
 )
 def test_case_fails_only_for_what_lockd_promises_in_it(case, result, expected):
