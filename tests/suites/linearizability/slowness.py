@@ -47,7 +47,7 @@ def _endure(
         sleep_in_real_time(rng.uniform(*SLOW_S))
         if kills:
             cluster.kill(leader)
+            sleep_in_real_time(rng.uniform(*SLOW_S))
+            cluster.start(leader)  # Some clients know only this node.
         operator.wait_for_clients()
-    if kills:
-        cluster.start(leader)
     return f"by {delay_s:g} s, with node {leader} as the leader{', which was killed' if kills else ''}"
