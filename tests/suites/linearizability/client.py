@@ -33,6 +33,8 @@ class Client(ABC):
         self.calls: list[Call] = []
         self.is_finishing = False
         """Whether the client should end its turn soon, and begin no other."""
+        self.delay_s = 0.0
+        """What slow disks or links currently add to a sync or a round trip."""
         self._is_aborted = False
         self._began = began
 

@@ -158,7 +158,7 @@ class StubClient(Client):
                 self._clock_ms = response.clock_ms
             elif reason not in FINAL_REASONS:
                 if self.now() - times[-1] > timeout_s / 2:  # A node gives up shortly before the deadline.
-                    timeout_s += TIMEOUT_STEP_S
+                    timeout_s += TIMEOUT_STEP_S + self.delay_s
                 continue
             if not is_write:
                 return Exchange(response, reason, times[-1], (self._node,))

@@ -54,22 +54,22 @@ def run_trial(network: Network, folder: Path, seed: int, seconds: float, node_wr
     operator = WorkloadOperator(folder, network, Random(seed), tls=False, ttl=TTL_S)
     operator.node_wrapper = node_wrapper
     operator.cluster.settings["compact_entries"] = COMPACT_ENTRIES
-    faults: list[tuple[float, str]] = []
+    faults = 0
     with operator.cluster as cluster:
         operator.begin(len(network.nodes))
         with running_workload(cluster, network, seed) as workload:
             operator.workload = workload
             _wait_for_every_kind(workload)
             for name in _schedule(Random(f"order/{seed}"), workload.began, seconds):
-                began = time.monotonic() - workload.began
-                what = SLOW_FAULTS[name](operator, workload) if name in SLOW_FAULTS else FAULTS[name].inject(operator)
-                faults.append((began, f"{name}: {what}"))
+                faults += 1
+                with (folder / "faults.txt").open("a") as log:  # A fault that never ends is listed too.
+                    log.write(f"{time.monotonic() - workload.began:8.3f}  {name}: ")
+                    log.write(f"{_inject(name, operator)}\n")
                 cluster.wait_until_healthy()
                 workload.wait_for_every_node()
             workload.finish()
             left = let_last_leases_expire(cluster, workload)
             call_replaced_leader(operator, workload)
-    (folder / "faults.txt").write_text("".join(f"{began:8.3f}  {name}\n" for began, name in faults))
     took_s = time.monotonic() - workload.began
     widest = _check(workload, folder)
     checked_s = time.monotonic() - workload.began - took_s
@@ -80,10 +80,15 @@ def run_trial(network: Network, folder: Path, seed: int, seconds: float, node_wr
     for id, node in cluster.nodes.items():
         assert "Traceback" not in node.log.read_text(), f"node {id} logged a traceback"
     calls = sum(map(len, workload.histories().values()))
-    summary = f"{calls} calls through {len(faults)} faults in {took_s:.0f} s pass"
+    summary = f"{calls} calls through {faults} faults in {took_s:.0f} s pass"
     effort = f"checked in {checked_s:.1f} s with up to {widest} states"
     details = textwrap.fill(", ".join(f"{number} {kind}" for kind, number in counts.items()), width=110)
     return f"{summary}, {effort}\n{textwrap.indent(details, '  ')}"
+
+
+def _inject(name: str, operator: WorkloadOperator) -> str:
+    """Injects a fault and repairs it. Returns a description of what it affected."""
+    return SLOW_FAULTS[name](operator, operator.workload) if name in SLOW_FAULTS else FAULTS[name].inject(operator)
 
 
 def _wait_for_every_kind(workload: Workload) -> None:

@@ -148,9 +148,13 @@ class Workload:
 
     @contextmanager
     def slowed_by(self, delay_s: float) -> Iterator[None]:
-        """Records that disks or links have this delay during the block."""
+        """Records that disks or links have this delay during the block, and lets the clients' timeouts grow faster."""
         began = time.monotonic() - self.began
+        for client in self.clients:
+            client.delay_s = delay_s
         yield
+        for client in self.clients:
+            client.delay_s = 0.0
         self._slow.append(SlowSpan(Span(began, time.monotonic() - self.began), delay_s))
 
     def wait_for(self, clients: Sequence[Client]) -> None:
