@@ -161,11 +161,18 @@ class Workload:
         """Waits until each of these clients has had another response."""
         before = {client: len(client.calls) for client in clients}
 
+        def unanswered() -> list[str]:
+            return [client.name for client in clients if len(client.calls) == before[client]]
+
         def every_client_was_answered() -> bool:
             self.raise_errors()
-            return all(len(client.calls) > before[client] for client in clients)
+            return not unanswered()
 
-        eventually(every_client_was_answered)
+        try:
+            eventually(every_client_was_answered)
+        except AssertionError as error:
+            error.add_note(f"These clients have had no response: {', '.join(unanswered())}")
+            raise
 
     def wait_for_every_node(self) -> None:
         self.wait_for([client for client in self.clients if client.group == TRIES])
