@@ -16,7 +16,7 @@ from typing import Any
 from tests.compatibility.released import RELEASES, as_released
 from tests.compatibility.rich import DELAYED, FREE, fill
 from tests.compatibility.running import environment
-from tests.compatibility.wire import Wire, deadlines, everything, history
+from tests.compatibility.wire import Wire, deadlines, everything, history, without_placeholder
 from tests.support.cluster import Cluster
 from tests.support.eventually import eventually
 
@@ -30,7 +30,7 @@ COMPACT_ENTRIES = 100  # This is the lowest value that a cluster file allows.
 
 def read_listing(file: Path) -> dict[str, Any]:
     """Returns a listing of stored state. Listings are compressed to keep them out of diffs and searches."""
-    found: dict[str, Any] = json.loads(lzma.decompress(file.read_bytes()))
+    found: dict[str, Any] = json.loads(lzma.decompress(file.read_bytes()), object_hook=without_placeholder)
     return found
 
 

@@ -68,9 +68,15 @@ def plain(message: Message) -> dict[str, Any]:
     return found
 
 
+def without_placeholder(fields: dict[str, Any]) -> dict[str, Any]:
+    """Drops the schedule that release 0.21 reported, but never stored, for the last attempt of a job that has none."""
+    return {key: each for key, each in fields.items() if (key, each) != ("schedule", "not yet run")}
+
+
 def _lasting(value: Any) -> Any:
     if isinstance(value, dict):
-        return {key: _lasting(each) for key, each in value.items() if key not in PASSING | ADDED}
+        fields = without_placeholder(value)
+        return {key: _lasting(each) for key, each in fields.items() if key not in PASSING | ADDED}
     return [_lasting(each) for each in value] if isinstance(value, list) else value
 
 
