@@ -6,8 +6,8 @@ nothing about single values. Only numbers are sorted, because one row can exceed
 """
 
 import re
-from collections.abc import Collection, Mapping, Sequence
-from functools import lru_cache
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from sqlalchemy import Connection, Select, String, bindparam, func, select, true, union_all
@@ -20,35 +20,47 @@ from lockd.workflows.jobs.values import Job, State
 SAMPLE = 500  # This many entries of an index show how rare its condition is.
 
 _NUMBER_MAX = 2**63 - 1
+_SEPARATOR = "[-_ .,:/()]+"
 _jobs = tables.jobs
 
 
 class Containing(NamedTuple):
     """Matches the labels that contain a text. That reads the label's index for all jobs.
 
-    Case is ignored, a space equals an underscore, and a genus may be abbreviated, as in `M. musculus`.
+    Case is ignored, and so is the punctuation between words. A genus may be abbreviated, as in `M. musculus`.
     """
 
     text: str
 
-    def parts(self) -> tuple[str, str]:
-        """Returns what a label must begin with, and what the rest of it must contain."""
-        text = re.sub(r"\s+", "_", self.text)
-        if abbreviated := re.fullmatch(r"([A-Za-z])\._?([A-Za-z]{2}.*)", text):
-            return abbreviated[1], f"_{abbreviated[2]}"
-        return "", text
+    def pattern(self, key: Callable[[str], str] = str) -> str:
+        """Returns a regular expression that Python and all job databases read alike. `key` converts each word."""
+        text, start = " ".join(self.text.split()), ""
+        if abbreviated := re.fullmatch(r"([A-Za-z])\.[ _]?([A-Za-z]{2}.*)", text):
+            text, start = abbreviated[2], f"^{abbreviated[1]}.*{_SEPARATOR}"
+        words = [re.escape(key(word)) for word in re.split(_SEPARATOR, text) if word]
+        return start + _SEPARATOR.join(words) or "."
 
     def matches(self, label: str) -> bool:
-        start, part = map(str.lower, self.parts())
-        label = label.lower().replace(" ", "_")
-        return label.startswith(start) and part in label.removeprefix(start)
+        return re.search(self.pattern().lower(), label.lower()) is not None
+
+
+class AnyCase(NamedTuple):
+    """Matches the labels that differ from a text at most in case. That reads the label's index for all jobs."""
+
+    text: str
+
+    def pattern(self, key: Callable[[str], str]) -> str:
+        return f"^{re.escape(key(self.text))}$"
+
+
+type Wanted = str | Containing | AnyCase
 
 
 def newest(
     connection: Connection,
     kind: str | None,
     states: Collection[State],
-    labels: Mapping[str, str | Containing],
+    labels: Mapping[str, Wanted],
     *,
     before: int,
     limit: int,
@@ -57,7 +69,7 @@ def newest(
     unknown = _unknown_states(connection, kind) if State.FAILED in states else ()
     # Each state gets its own walk, because the index returns jobs in order only within one state.
     by_state = [_in_state(kind, state) for state in sorted({*states, *unknown})] or [_in_state(kind, None)]
-    by_label = [_with_label(name, is_part=isinstance(value, Containing)) for name, value in labels.items()]
+    by_label = [_with_label(name, is_pattern=not isinstance(value, str)) for name, value in labels.items()]
     values: dict[str, Any] = {f"label_{name}": _parameter(connection, value) for name, value in labels.items()}
     values |= {"before": before or _NUMBER_MAX, "sample": SAMPLE, "limit": limit}
     conditions = (*by_label, *by_state)
@@ -67,11 +79,9 @@ def newest(
     return sorted(map(job_of, rows), key=lambda job: job.number, reverse=True)
 
 
-def _parameter(connection: Connection, value: str | Containing) -> str:
-    if isinstance(value, Containing):
-        start, part = (re.sub("[%_/]", r"/\g<0>", label_key(connection, each)) for each in value.parts())
-        return f"{start}%{part}%"
-    return label_key(connection, value)
+def _parameter(connection: Connection, value: Wanted) -> str:
+    key = partial(label_key, connection)
+    return key(value) if isinstance(value, str) else value.pattern(key)
 
 
 # The queries are cached, because building one takes SQLAlchemy longer than running it takes the database.
@@ -97,11 +107,11 @@ def _in_state(kind: str | None, state: str | None) -> Select[Any]:
 
 
 @lru_cache
-def _with_label(name: str, *, is_part: bool) -> Select[Any]:
+def _with_label(name: str, *, is_pattern: bool) -> Select[Any]:
     labels, wanted = tables.labels.alias(), bindparam(f"label_{name}", type_=String)
     matches = labels.c.value == wanted
-    if is_part:  # The database converts both sides, because SQLite knows the case only of ASCII letters.
-        matches = func.lower(func.replace(labels.c.value, " ", "_")).like(func.lower(wanted), escape="/")
+    if is_pattern:  # The database converts both sides, because SQLite knows the case only of ASCII letters.
+        matches = func.lower(labels.c.value).regexp_match(func.lower(wanted))
     return select(labels.c.job).where(labels.c.name == name, matches)
 
 

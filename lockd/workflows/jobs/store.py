@@ -90,7 +90,7 @@ class Jobs:
         *,
         kind: str | None = None,
         states: Collection[State] = (),
-        labels: Mapping[str, str | listing.Containing] | None = None,
+        labels: Mapping[str, listing.Wanted] | None = None,
         before: int = 0,
         limit: int = 100,
     ) -> Page:

@@ -25,7 +25,7 @@ from lockd.workflows.handover.successors import successor_of
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
 from lockd.workflows.jobs import Backlog, Job, State, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
-from lockd.workflows.jobs.listing import Containing
+from lockd.workflows.jobs.listing import AnyCase, Containing, Wanted
 from lockd.workflows.jobs.tables import ID_MAX
 from lockd.workflows.memory import JobMemory
 from lockd.workflows.passwords import mask_passwords
@@ -119,9 +119,11 @@ class HandoverService:
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
         release = str(message.release) if message.release else ""
-        labels = {"contact": message.contact, "release": release, "database": message.database}
+        labels = {"release": release, "database": message.database}
         states = set(map(State, states_of(message.states, pb.State.DESCRIPTOR)))
-        wanted: dict[str, str | Containing] = {name: value for name, value in labels.items() if value}
+        wanted: dict[str, Wanted] = {name: value for name, value in labels.items() if value}
+        if message.contact:
+            wanted["contact"] = AnyCase(message.contact)
         if message.database_contains:
             if message.database:
                 raise Refused(Reason.INVALID_ARGUMENT, "database_contains cannot be combined with database")

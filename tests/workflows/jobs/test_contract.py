@@ -210,6 +210,27 @@ def test_label_is_found_by_a_species_name_as_people_write_it(jobs: Jobs) -> None
 
 
 @on(*ENCODINGS)
+def test_label_is_found_whatever_the_punctuation_between_its_words(jobs: Jobs) -> None:
+    strain = {"escherichia_coli_str_k_12", "Escherichia coli str. K-12"}
+    names = (*strain, "escherichia_coli_str_b", "a+b[1]")
+    for name in names:
+        jobs.submit(KIND, Submission({}, labels={"genome": name}))
+    searches = dict.fromkeys((*strain, "E. coli (str. K-12)"), strain)
+    for text, expected in (searches | {"+b[1": {"a+b[1]"}, "\\": set(), ".": set(names)}).items():
+        search = listing.Containing(text)
+        assert {job.labels["genome"] for job in jobs.list(kind=KIND, labels={"genome": search}).jobs} == expected
+        assert set(filter(search.matches, names)) == expected
+
+
+@on(*ENCODINGS)
+def test_whole_label_is_found_in_any_case(jobs: Jobs) -> None:
+    for name in ("Ann+1@Example.org", "ann+1@example.org", "joann+1@example.org", "ann+1@example_org", "人@example.org"):
+        jobs.submit(KIND, Submission({}, labels={"contact": name}))
+    for text, count in {"ANN+1@example.ORG": 2, "ann+1": 0, "人@example.org": 1, "\0": 0}.items():
+        assert len(jobs.list(kind=KIND, labels={"contact": listing.AnyCase(text)}).jobs) == count
+
+
+@on(*ENCODINGS)
 def test_id_matches_only_its_exact_value(jobs: Jobs) -> None:
     longest = "x" * tables.ID_MAX
     for id in ("a", longest):

@@ -463,6 +463,18 @@ def test_handover_is_found_by_its_database_and_links_to_the_job_of_its_event(han
     expect(events.locator("#event")).to_contain_text(f"staging/{samples.CORE}.db")
 
 
+def test_same_search_finds_a_strains_handover_and_its_events(handovers, events, example):
+    example.stage("k12_str_b_core_100_1", genes=1)
+    strain = example.stage("k12_str_k_12_core_100_1", genes=1)
+    for genome in ("k12_str_b", "k12_str_k_12"):
+        example.run("echo", genome, "COMPLETE")
+    handovers.get_by_label("Contact").fill(strain["contact"].upper())
+    handovers.get_by_label("Database", exact=True).fill("K12 str. K-12")
+    events.get_by_label("Genome").fill("K12 str. K-12")
+    expect(handovers.locator("#rows th a")).to_have_text([strain["database"]])
+    expect(events.locator("#rows th a")).to_have_text(["k12_str_k_12 · echo"])
+
+
 def test_job_and_the_correction_that_overlaps_it_link_to_each_other_until_it_is_retried(events, handovers, example):
     first = example.stage("corrected_core_100_1", genes=1)
     example.run("gated", "corrected", "RUNNING", database_uri=first["tgtUri"])

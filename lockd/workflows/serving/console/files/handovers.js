@@ -11,8 +11,8 @@ const MAIL = "lockd.mail";
 
 const page = (token) => `handover?${new URLSearchParams({ token })}`;
 
-/** Reduces a file's name or a URI to the database's name. The full stop of "M. musculus" begins no extension. */
-const namePart = (text) => text.replace(/^.*\/|(?<=\w\w)[.?][^/]*$/g, "") || text;
+/** Reduces a file's name or a URI to the database's name. A species' name keeps its punctuation: "E. coli str. B/r". */
+const namePart = (text) => text.replace(/^\S*\/(.*\/)?|(?<=_\w+)[.?][^/]*$/g, "") || text;
 
 async function load({ state, database, ...filters }, after) {
   const query = { ...filters, databaseContains: namePart(database), states: state, pageSize: ROWS, pageToken: after };
