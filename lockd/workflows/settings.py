@@ -190,6 +190,15 @@ def get_file(values: Mapping[str, Any], name: str) -> str:
     return path
 
 
+def get_url(values: Mapping[str, Any], name: str) -> str:
+    """Returns the URL in a setting without a final slash or /ui/, or "" if it is not set. Raises BadSetting."""
+    url = get_text(values, name)
+    found = re.fullmatch(r"https?://(?:[\w.-]+|\[[\w:.]+\])(?::([0-9]{1,5}))?(?:/[^?#\s\\]*)?", url)
+    if url and not (found and url.isprintable() and int(found[1] or 0) <= PORT_MAX):
+        raise BadSetting(f"{name} must be a URL without a user or a query, such as https://locks.example.com/PREFIX")
+    return url.rstrip("/").removesuffix("/ui")
+
+
 def default_data_dir(environ: Mapping[str, str], service: str) -> Path:
     """Returns a service's default data directory, next to that of `lockd serve`. Raises BadSetting without a home."""
     data = environ.get("XDG_DATA_HOME", "")
@@ -291,13 +300,13 @@ class CommonSettings:
             mail_from=get_text(values, "mail_from"),
             smtp=SmtpSettings.of(values),
             lockd=LockdSettings.of(values),
-            lockd_console=_get_console(values),
+            lockd_console=get_url(values, "lockd_console"),
         )
 
     def console_url(self) -> str:
         """Returns the URL of lockd's console. By default, a node serves HTTP on the port after its gRPC port."""
         if self.lockd_console:
-            return self.lockd_console
+            return f"{self.lockd_console}/ui/"
         with self.lockd.client() as client:
             first = client.endpoints[0]
         host, _, port = first.rpartition(":")
@@ -314,13 +323,6 @@ def _get_smtp_server(values: Mapping[str, Any]) -> str:
             "For TLS and a login, set smtp_security, smtp_user and smtp_password_file"
         )
     return server
-
-
-def _get_console(values: Mapping[str, Any]) -> str:
-    url = get_text(values, "lockd_console")
-    if url and not re.fullmatch(r"https?://[^/@?#\s]+(/[^?#\s]*)?", url):
-        raise BadSetting("lockd_console must be a URL without a user or a query, such as https://db1:2081/ui/")
-    return url and f"{url.rstrip('/').removesuffix('/ui')}/ui/"
 
 
 def _read(path: Path, names: Mapping[str, str]) -> dict[str, Any]:

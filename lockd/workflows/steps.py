@@ -82,6 +82,9 @@ class Run(Store, Protocol):
     def progress(self, complete: int, total: int) -> None:
         """Stores how many parts of the job are complete. Call it before the report that announces the progress."""
 
+    def add_label(self, name: str, value: str) -> None:
+        """Lets Jobs.list() find the job by another label, which Job.labels does not show. Raises Stopped."""
+
     def set_mark(self, name: str, mark: Mark | None) -> None:
         """Durably stores or replaces the job's mark of this name, or removes it if `mark` is None. Raises Stopped."""
 

@@ -27,6 +27,7 @@ from lockd.cli.workflows.output import details, event_state, excerpt, message_te
 from lockd.cli.workflows.services import HANDOVER, Access, service_options
 from lockd.cli.workflows.stubs import HandoverStub
 from lockd.escape import escaped
+from lockd.wording import counted
 
 if TYPE_CHECKING:
     from lockd_client.proto import handover_pb2 as pb
@@ -287,7 +288,8 @@ def _event_jobs(service: HandoverStub, token: str) -> dict[str, str]:
 
     def line(job: pb.EventJob) -> str:
         name = f"{job.process} {job.id}".rstrip()
-        return escaped(f"{name} ({job.type} of {job.genome})" + (f": {event_state(job.state)}" if job.state else ""))
+        state = f": {event_state(job.state)}" if job.state else ""
+        return escaped(f"{name} ({job.type} of {job.genome}){state}{' after a retry' * job.retried}")
 
     groups = {"Overlapped": found.overlapped, "Running": found.running, "Started": found.started}
     missing = escaped(f"may be missing here: {found.missing}") if found.missing else ""
@@ -354,7 +356,7 @@ def list_command(
     with connected(access, HandoverStub) as service:
         wanted = [state.upper() for state in states]
         found = _list_handovers(service, limit + 1, release=release or 0, contact=contact, states=wanted)
-    _show(found[:limit], output)
+        _show(service, found[:limit], output)
     if len(found) > limit:
         note_more(limit, "handovers")
 
@@ -363,24 +365,38 @@ def _list_handovers(service: HandoverStub, limit: int, **filters: Any) -> list[p
     return listed(partial(service.list, **filters), lambda page: page.handovers, limit)
 
 
-def _show(found: Sequence[pb.Handover], output: str) -> None:
+def _show(service: HandoverStub, found: Sequence[pb.Handover], output: str) -> None:
     if output == "json":
         print_json({"handovers": list(map(as_dict, found))})
     elif found:
-        terminal.print_table(_HEADINGS, map(_row, found), flexible=_FLEXIBLE, spare=_SPARE)
+        overlaps, missing = _overlaps(service)
+        rows = (_row(each, overlaps.get(each.token, 0)) for each in found)
+        terminal.print_table(_HEADINGS, rows, flexible=_FLEXIBLE, spare=_SPARE)
+        if missing:
+            print_stderr(f"overlapped jobs may be missing here: {escaped(missing)}")
     else:
         print_stderr("no matching handovers")
 
 
-def _row(handover: pb.Handover) -> tuple[str, ...]:
+def _overlaps(service: HandoverStub) -> tuple[Mapping[str, int], str]:
+    """Returns the number of event jobs that each handover has overlapped, and why any are missing."""
+    try:
+        found = service.count_overlaps()
+    except exits.Failure as error:
+        return {}, str(error)
+    return found.jobs, found.missing
+
+
+def _row(handover: pb.Handover, overlapped: int) -> tuple[str, ...]:
     summary = handover.summary or handover.message
+    news = escaped(f"waiting for {', '.join(handover.waits_for)}") if handover.waits_for else excerpt(summary)
     return (
         escaped(handover.database),
         _state(handover).lower(),
         f"{handover.progress_complete}/{handover.progress_total}",
         duration(time.time() - handover.created_ms / 1000),
         escaped(handover.contact),
-        escaped(f"waiting for {', '.join(handover.waits_for)}") if handover.waits_for else excerpt(summary),
+        f"overlapped {counted(overlapped, 'job')}; {news}" if overlapped else news,
         escaped(handover.token),
     )
 
@@ -401,9 +417,9 @@ def summary_command(contact: str, release: int | None, output: str, access: Acce
     """
     with connected(access, HandoverStub) as service:
         found = _list_handovers(service, sys.maxsize, contact=contact, release=release or 0)
-    last = {each.database: each for each in reversed(found)}
-    latest = sorted(last.values(), key=lambda each: each.database)
-    _show(latest, output)
+        last = {each.database: each for each in reversed(found)}
+        latest = sorted(last.values(), key=lambda each: each.database)
+        _show(service, latest, output)
     failed = sum(_state(each) in ("FAILED", "CANCELLED") for each in latest)
     if failed:
         exits.fail(f"{failed} of {len(latest)} databases were not handed over", exits.ANSWER_IS_NO)

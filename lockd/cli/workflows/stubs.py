@@ -17,6 +17,7 @@ class HandoverStub:
         self.get = connection.unary("Get", pb.GetRequest, pb.GetResponse)
         self.list = connection.unary("List", pb.ListRequest, pb.ListResponse)
         self.list_event_jobs = connection.unary("ListEventJobs", pb.ListEventJobsRequest, pb.ListEventJobsResponse)
+        self.count_overlaps = connection.unary("CountOverlaps", pb.CountOverlapsRequest, pb.CountOverlapsResponse)
         self.retry = connection.unary("Retry", pb.RetryRequest, pb.RetryResponse)
         self.cancel = connection.unary("Cancel", pb.CancelRequest, pb.CancelResponse)
         self.delete = connection.unary("Delete", pb.DeleteRequest, pb.DeleteResponse)

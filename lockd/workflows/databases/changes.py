@@ -137,6 +137,12 @@ def changes_of(client: LockdClient, database: Address) -> list[Change]:
     return list(map(Change.of, sorted(client.runs(f"{_stem(database)}/"), key=lambda record: record.token)))
 
 
+def since(changes: Sequence[Change], last_seen: str) -> list[Change]:
+    """Returns the changes after the one named `last_seen`. Running ones are left out."""
+    ended = [each for each in changes if not each.is_running]
+    return ended[next((place for place, each in enumerate(ended, 1) if each.name == last_seen), 0) :]
+
+
 def unsettled_by(client: LockdClient, database: Address) -> str:
     """Returns the ID of the handover that may yet swap or roll back a database, or "". Raises LockdError."""
     record = client.run_record(*unsettled_record(database))

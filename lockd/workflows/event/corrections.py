@@ -7,7 +7,7 @@ from typing import TypedDict
 from urllib.parse import urlencode
 
 from lockd.workflows.databases import Address
-from lockd.workflows.databases.changes import RESTORED, Change, is_dropped
+from lockd.workflows.databases.changes import RESTORED, Change, is_dropped, since
 
 
 class Kind(StrEnum):
@@ -29,9 +29,7 @@ class Correction(TypedDict):
 
 def correction_since(database: Address, changes: Sequence[Change], last_seen: str) -> Correction | None:
     """Returns the correction among the changes after the one named `last_seen`, if any. Running ones are left out."""
-    ended = [each for each in changes if not each.is_running]
-    start = next((place for place, each in enumerate(ended, 1) if each.name == last_seen), 0)
-    new = ended[start:]
+    new = since(changes, last_seen)
     if not new:
         return None
     if is_dropped(new):

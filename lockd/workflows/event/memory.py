@@ -38,6 +38,7 @@ class EventMemory(JobMemory):
     has_alerted = Field("alerted", False)  # Its failure has been reported as an error.
     version = Field[Version | None]("version", None)
     correction = Field[Correction | None]("correction", None)  # the one that has overlapped this run
+    overlapped_by = Field[Sequence[str]]("overlapped_by", ())  # the handovers that have overlapped any of its runs
     must_start_over = Field("start_over", False)  # A retry must not build on the finished eHive jobs.
     repetition_in_ehive = Field[Repetition | None]("repetition", None)
 
@@ -54,6 +55,10 @@ class EventMemory(JobMemory):
     def has_succeeded(self) -> bool:
         """Whether the process has succeeded. Jobs that releases up to 0.10 stored show that only as a finished step."""
         return bool(self.follow_up_seed)
+
+    def overlappers(self) -> tuple[str, ...]:
+        """Returns `overlapped_by`. Jobs that release 0.21 stored have only their correction."""
+        return tuple(self.overlapped_by or filter(None, [self.correction and self.correction["handover"]]))
 
     def begin_in_ehive(self) -> None:
         self.store.remember(under_way=Phase.BEGUN.value)
@@ -76,6 +81,8 @@ class EventMemory(JobMemory):
         eHive keeps its finished work, unless the database has changed since the `version` that this work has read.
         """
         values = Values(reset_failed=True, version=self.version, repetition=self.repetition_in_ehive)
+        if handovers := self.overlappers():
+            values.remember(overlapped_by=handovers)
         if self.correction or self.must_start_over:
             values.remember(start_over=True)
         phase = self.phase_before_retry if self.phase is Phase.NOT_BEGUN else self.phase

@@ -16,7 +16,7 @@ from lockd.workflows.databases.changes import Change
 from lockd.workflows.event.corrections import Correction, consequence, correction_since, failure, too_old, warning
 from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.memory import EventMemory, Version
-from lockd.workflows.event.values import database_of
+from lockd.workflows.event.values import OVERLAPPED, database_of
 from lockd.workflows.jobs.worker import job_lock_prefix
 from lockd.workflows.steps import Failed, Run, duration
 from lockd_client import LockdClient, LockdError, PermissionDenied, Unavailable
@@ -74,13 +74,13 @@ class Reading:
         if self._process.ignores_corrections or time.monotonic() - self._last_watched < WATCH_INTERVAL_S:
             return
         with suppress(LockdError):  # check() has the last word.
-            correction = self._judge(self._changes())
+            found = self._changes()
+            correction = self._judge(found)
             if correction and not self._memory.correction and not has_begun():
                 found, handover = self._snapshot()
                 if not handover and not has_begun():
                     self._remember(found)
-            elif correction and correction != self._memory.correction:
-                self._memory.correction = correction
+            elif correction and self._note(correction, found):
                 self._run.report(warning(correction, self._process.name), "WARN")
         self._last_watched = time.monotonic()
 
@@ -97,16 +97,28 @@ class Reading:
             self._run.pause(OUTCOME_POLL_S)
             found = [each for each in self._patiently(self._changes) if each.name in begun]
         if correction:
-            self._memory.correction = correction
+            self._note(correction, found)
         return failure(correction, self._process.name, self._run.spec["job"]) if correction else ""
 
     def harm_so_far(self) -> str:
         """Returns what a correction means for the output of a run that was stopped, or "". It does not wait."""
         with suppress(LockdError):
-            if found := self._judge(self._changes()):
-                self._memory.correction = found
+            found = self._changes()
+            if correction := self._judge(found):
+                self._note(correction, found)
         correction = self._memory.correction
         return consequence(correction, self._process.name) if correction else ""
+
+    def _note(self, correction: Correction, found: list[Change]) -> bool:
+        """Stores a correction and all handovers that have overlapped the run. Returns whether the correction is new."""
+        version, is_new = self._memory.version, correction != self._memory.correction
+        new = changes.since(found, version["change"]) if version else []
+        handovers = list(dict.fromkeys([*self._memory.overlappers(), *(each.handover for each in new)]))
+        if handovers != list(self._memory.overlapped_by):
+            self._run.add_label(OVERLAPPED, "yes")
+            self._memory.overlapped_by = handovers
+        self._memory.correction = correction
+        return is_new
 
     def _remember(self, found: list[Change]) -> None:
         self._memory.version = Version(change=found[-1].name if found else "", since=time.time())

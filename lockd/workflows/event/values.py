@@ -20,6 +20,7 @@ from lockd.workflows.passwords import mask_passwords
 
 KIND: Final = "event"
 ALL_LOCKS: Final = "event:"  # the prefix of the locks of all processes
+OVERLAPPED: Final = "overlapped"  # the label of the jobs that a handover has ever overlapped; its value is "yes"
 PROCESS_STEP: Final = "process"
 STEP_NAMES: Final = (PROCESS_STEP, "events")
 LATEST: Final = 1e11  # a Unix time in the year 5138; a greater number must be in another unit
@@ -82,6 +83,7 @@ class EventJob:
     locks: tuple[str, ...] = (ALL_LOCKS,)
     overtaken_by: str = ""
     correction: Correction | None = None
+    overlapped_by: tuple[str, ...] = ()
     existed: bool = field(default=False, compare=False)
 
 
@@ -108,6 +110,7 @@ def view_of(job: Job) -> EventJob:
         completed=job.ended,
         locks=locks_of(job),
         correction=memory.correction,
+        overlapped_by=memory.overlappers(),
     )
 
 

@@ -111,6 +111,9 @@ class JobRun:
     def progress(self, complete: int, total: int) -> None:
         self.write({"progress_complete": complete, "progress_total": total})
 
+    def add_label(self, name: str, value: str) -> None:
+        self._until_answered(lambda: self._claim.add_label(name, value))
+
     def set_mark(self, name: str, mark: Mark | None) -> None:
         self._until_answered(lambda: self._claim.set_mark(self._job, name, mark))
 

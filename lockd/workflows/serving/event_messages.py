@@ -50,6 +50,7 @@ def job_message(job: EventJob, bytes_max: int = RESPONSE_BYTES) -> pb.Job:
         created_ms=milliseconds(job.created),
         completed_ms=milliseconds(job.completed),
         overtaken_by=job.overtaken_by,
+        overlapped_by=job.overlapped_by,
     )
     if found := job.correction:
         message.correction.CopyFrom(pb.Correction(kind=found["kind"], handover=found["handover"], url=found["url"]))

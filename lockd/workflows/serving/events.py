@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -21,6 +22,7 @@ from lockd.workflows.event.portable import portable
 from lockd.workflows.event.values import (
     ALL_LOCKS,
     KIND,
+    OVERLAPPED,
     database_label,
     database_of,
     lock_of,
@@ -61,6 +63,10 @@ class EventService:
         self._api, self._events, self._callers = api, events, callers
         self._health, self._reject = health, reject
         health.count_shown = events.counts
+
+    @property
+    def public_url(self) -> str:
+        return self._health.public_url
 
     async def parse[T](self, given: Any, caller: Caller, build: Callable[[], T]) -> T:
         """Validates an event that came as JSON, and then builds its request. A refusal is reported like one of Submit.
@@ -119,7 +125,10 @@ class EventService:
             return (not states or state in states) and self._callers.covers(caller, locks)
 
         def convert_stored(job: Job) -> pb.Job | None:
-            return job_message(self._events.view(job)) if is_wanted(state_of(job), locks_of(job)) else None
+            if not is_wanted(state_of(job), locks_of(job)):
+                return None
+            shown = self._events.view(job)
+            return job_message(replace(shown, output=None) if message.overlapped else shown)
 
         def convert(job: event.EventJob) -> pb.Job | None:
             return job_message(job) if _matches(job, labels) and is_wanted(job.state, job.locks) else None
@@ -128,8 +137,10 @@ class EventService:
             load = partial(self._api.jobs.list, kind=KIND, states=stored_states(states), labels=labels)
             before = await self._api.run(partial(page.fill, load, before, convert_stored))
             if before:
-                return pb.ListResponse(jobs=page.messages, next_page_token=str(before))
-        return await self._add_foreign_jobs(page, message.process, before, convert)
+                return pb.ListResponse(jobs=page.messages, next_page_token=str(before), public_url=self.public_url)
+        found = await self._add_foreign_jobs(page, message.process, before, convert)
+        found.public_url = self.public_url
+        return found
 
     async def Retry(self, message: pb.RetryRequest, caller: Caller) -> pb.RetryResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.process, message.id, caller, Role.LOCK)
@@ -254,6 +265,8 @@ def _labels(message: pb.ListRequest) -> dict[str, str | Containing]:
         if message.genome:
             raise Refused(Reason.INVALID_ARGUMENT, "genome_contains cannot be combined with genome")
         labels["genome"] = Containing(message.genome_contains)
+    if message.overlapped:
+        labels[OVERLAPPED] = "yes"
     if message.database:
         try:
             labels["database"] = database_label(Address.parse(message.database, "database"))
@@ -265,6 +278,8 @@ def _labels(message: pb.ListRequest) -> dict[str, str | Containing]:
 def _matches(job: event.EventJob, labels: Mapping[str, str | Containing]) -> bool:
     """Returns whether a job that another program created has the genome and the database in `labels`."""
     fields = job.event or {}
+    if OVERLAPPED in labels:
+        return False
     if "database" in labels:
         database = database_of(fields)
         if database is None or database_label(database) != labels["database"]:

@@ -23,6 +23,7 @@ from lockd.workflows.handover.memory import HandoverMemory
 from lockd.workflows.handover.required_checks import OwnChecks
 from lockd.workflows.handover.successors import successor_of
 from lockd.workflows.handover.workflow import KIND, STEP_NAMES, place_of
+from lockd.workflows.http_client import Challenge
 from lockd.workflows.jobs import Backlog, Job, State, Submission, UnknownJob
 from lockd.workflows.jobs.context import storable
 from lockd.workflows.jobs.listing import AnyCase, Containing, Wanted
@@ -58,7 +59,7 @@ class HandoverService:
         self._api, self._settings, self._callers = api, settings, callers
         self._health, self._reject = health, reject
         self._backlog = Backlog(api.jobs.database, KIND, place_of)
-        self._event_jobs = EventJobs(settings)
+        self._challenge = Challenge()
         self._dry_runs = FairSlots("dry_runs_max", DRY_RUNS_MAX)
 
     async def report_bad_request(self, caller: Caller, given: Mapping[str, str], reason: str) -> None:
@@ -110,11 +111,11 @@ class HandoverService:
 
     async def ListEventJobs(self, message: pb.ListEventJobsRequest, caller: Caller) -> pb.ListEventJobsResponse:  # noqa: N802 - gRPC's name
         job = await self._get(message.token, caller, Role.READ)
+        return await self._api.run_slow(partial(self._event_jobs(caller).of, job))
 
-        def may_see(lock: str) -> bool:
-            return self._callers.covers(caller, [lock])
-
-        return await self._api.run_slow(partial(self._event_jobs.of, job, may_see))
+    async def CountOverlaps(self, message: pb.CountOverlapsRequest, caller: Caller) -> pb.CountOverlapsResponse:  # noqa: N802 - gRPC's name
+        self._callers.check(caller, Role.READ)
+        return await self._api.run_slow(self._event_jobs(caller).count_overlaps)
 
     async def List(self, message: pb.ListRequest, caller: Caller) -> pb.ListResponse:  # noqa: N802 - gRPC's name
         self._callers.check(caller, Role.READ)
@@ -178,6 +179,9 @@ class HandoverService:
             jobs={state.name: count for state, count in counts.items()},
             has_staging=self._settings.secondary_staging is not None,  # It defaults to the main one.
         )
+
+    def _event_jobs(self, caller: Caller) -> EventJobs:
+        return EventJobs(self._settings, self._challenge, lambda lock: self._callers.covers(caller, [lock]))
 
     # ---- blocking helpers, which run in threads
 

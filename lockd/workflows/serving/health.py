@@ -57,6 +57,8 @@ class ServiceHealth:
         """The URL of lockd's own console, to which the service's pages link, if it is known."""
         self.own_console = ""
         """The URL of this service's console, once it listens. The jobs that a handover overlaps link to it."""
+        self.public_url = ""
+        """The setting of that name."""
         self.count_shown: Callable[[], Mapping[str, int]] = dict
         """Counts the jobs by the states of the service's API, if those are not the job engine's. It may block."""
         self.latest = _Status({}, {}, "it has not been checked yet", "")

@@ -103,7 +103,8 @@ async def _submit(calls: EventService, request: CompatRequest) -> Response:
     message = await calls.parse(given, request.caller, build)
     found: pb.SubmitResponse = await request.invoke(SERVICE, "Submit", message)
     processes = [
-        {"process": job.process, "job": _id(job.id), "task": job.task, "page": page_of(job)} for job in found.jobs
+        {"process": job.process, "job": _id(job.id), "task": job.task, "page": page_of(job, calls.public_url)}
+        for job in found.jobs
     ]
     return JSONResponse(
         {"event": mask_passwords(given), "processes": processes, "job_id": processes[0]["job"] if processes else None}
@@ -184,9 +185,9 @@ def _id(text: str) -> int | str:
     return int(text) if text.isascii() and text.isdecimal() else text
 
 
-def page_of(job: pb.Job) -> str:
-    """Returns the address of a job's page in the console, relative to the service's root. Handovers link to it."""
-    return f"ui/job?{urlencode({'process': job.process, 'id': job.id})}"
+def page_of(job: pb.Job, root: str) -> str:
+    """Returns the URL of a job's page, to which handovers link. Without the service's `root`, it is relative."""
+    return f"{root}/ui/job?{urlencode({'process': job.process, 'id': job.id})}".removeprefix("/")
 
 
 def _job_json(job: pb.Job) -> Any:

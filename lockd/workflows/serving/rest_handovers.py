@@ -74,6 +74,7 @@ ROUTES = (
     ApiRoute("GET", "/v1/handovers", SERVICE, "List"),
     ApiRoute("GET", "/v1/handovers", SERVICE, "Get", "token", errors=(404,)),
     ApiRoute("GET", "/v1/handovers", SERVICE, "ListEventJobs", "token", "/event-jobs", errors=(404,)),
+    ApiRoute("GET", "/v1/overlaps", SERVICE, "CountOverlaps"),
     ApiRoute("POST", "/v1/dry-runs", SERVICE, "DryRun", example=_V1_EXAMPLE),
     ApiRoute("POST", "/v1/handovers", SERVICE, "Retry", "token", "/retry", errors=(404, 409), example=_RETRY),
     ApiRoute("POST", "/v1/handovers", SERVICE, "Cancel", "token", "/cancel", errors=(404, 409), example={}),

@@ -97,6 +97,7 @@ class Server:
         tls = ServerTls(*material, requires_client_certs=False) if material else None
         if material:
             _, health.certificate_expires = validity(material.cert)
+        health.public_url = listen.public_url
         self._remind_at = 0.0
         self._files = FileWatcher(listen.tls or ())
         self._files.changed()

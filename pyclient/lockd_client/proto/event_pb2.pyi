@@ -33,7 +33,7 @@ WAIT: IfRunning
 REFUSE: IfRunning
 
 class Job(_message.Message):
-    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted", "waits_for_locks", "steps", "overtaken_by", "correction", "cannot_retry")
+    __slots__ = ("process", "id", "task", "event", "state", "message", "waits_for", "progress_complete", "progress_total", "output", "created_ms", "completed_ms", "omitted", "waits_for_locks", "steps", "overtaken_by", "correction", "overlapped_by", "cannot_retry")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     TASK_FIELD_NUMBER: _ClassVar[int]
@@ -51,6 +51,7 @@ class Job(_message.Message):
     STEPS_FIELD_NUMBER: _ClassVar[int]
     OVERTAKEN_BY_FIELD_NUMBER: _ClassVar[int]
     CORRECTION_FIELD_NUMBER: _ClassVar[int]
+    OVERLAPPED_BY_FIELD_NUMBER: _ClassVar[int]
     CANNOT_RETRY_FIELD_NUMBER: _ClassVar[int]
     process: str
     id: str
@@ -69,8 +70,9 @@ class Job(_message.Message):
     steps: _containers.RepeatedCompositeFieldContainer[Step]
     overtaken_by: str
     correction: Correction
+    overlapped_by: _containers.RepeatedScalarFieldContainer[str]
     cannot_retry: str
-    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., overtaken_by: _Optional[str] = ..., correction: _Optional[_Union[Correction, _Mapping]] = ..., cannot_retry: _Optional[str] = ...) -> None: ...
+    def __init__(self, process: _Optional[str] = ..., id: _Optional[str] = ..., task: _Optional[str] = ..., event: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., state: _Optional[_Union[State, str]] = ..., message: _Optional[str] = ..., waits_for: _Optional[_Iterable[str]] = ..., progress_complete: _Optional[int] = ..., progress_total: _Optional[int] = ..., output: _Optional[_Union[_struct_pb2.Struct, _Mapping]] = ..., created_ms: _Optional[int] = ..., completed_ms: _Optional[int] = ..., omitted: _Optional[_Iterable[str]] = ..., waits_for_locks: _Optional[_Iterable[str]] = ..., steps: _Optional[_Iterable[_Union[Step, _Mapping]]] = ..., overtaken_by: _Optional[str] = ..., correction: _Optional[_Union[Correction, _Mapping]] = ..., overlapped_by: _Optional[_Iterable[str]] = ..., cannot_retry: _Optional[str] = ...) -> None: ...
 
 class Correction(_message.Message):
     __slots__ = ("kind", "handover", "url")
@@ -153,7 +155,7 @@ class GetResponse(_message.Message):
     def __init__(self, job: _Optional[_Union[Job, _Mapping]] = ..., reports: _Optional[_Iterable[_Union[Report, _Mapping]]] = ...) -> None: ...
 
 class ListRequest(_message.Message):
-    __slots__ = ("process", "genome", "states", "page_size", "page_token", "genome_contains", "database")
+    __slots__ = ("process", "genome", "states", "page_size", "page_token", "genome_contains", "database", "overlapped")
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     GENOME_FIELD_NUMBER: _ClassVar[int]
     STATES_FIELD_NUMBER: _ClassVar[int]
@@ -161,6 +163,7 @@ class ListRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     GENOME_CONTAINS_FIELD_NUMBER: _ClassVar[int]
     DATABASE_FIELD_NUMBER: _ClassVar[int]
+    OVERLAPPED_FIELD_NUMBER: _ClassVar[int]
     process: str
     genome: str
     states: _containers.RepeatedScalarFieldContainer[State]
@@ -168,17 +171,20 @@ class ListRequest(_message.Message):
     page_token: str
     genome_contains: str
     database: str
-    def __init__(self, process: _Optional[str] = ..., genome: _Optional[str] = ..., states: _Optional[_Iterable[_Union[State, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., genome_contains: _Optional[str] = ..., database: _Optional[str] = ...) -> None: ...
+    overlapped: bool
+    def __init__(self, process: _Optional[str] = ..., genome: _Optional[str] = ..., states: _Optional[_Iterable[_Union[State, str]]] = ..., page_size: _Optional[int] = ..., page_token: _Optional[str] = ..., genome_contains: _Optional[str] = ..., database: _Optional[str] = ..., overlapped: _Optional[bool] = ...) -> None: ...
 
 class ListResponse(_message.Message):
-    __slots__ = ("jobs", "next_page_token", "missing")
+    __slots__ = ("jobs", "next_page_token", "missing", "public_url")
     JOBS_FIELD_NUMBER: _ClassVar[int]
     NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
     MISSING_FIELD_NUMBER: _ClassVar[int]
+    PUBLIC_URL_FIELD_NUMBER: _ClassVar[int]
     jobs: _containers.RepeatedCompositeFieldContainer[Job]
     next_page_token: str
     missing: str
-    def __init__(self, jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., missing: _Optional[str] = ...) -> None: ...
+    public_url: str
+    def __init__(self, jobs: _Optional[_Iterable[_Union[Job, _Mapping]]] = ..., next_page_token: _Optional[str] = ..., missing: _Optional[str] = ..., public_url: _Optional[str] = ...) -> None: ...
 
 class DeleteRequest(_message.Message):
     __slots__ = ("process", "id")

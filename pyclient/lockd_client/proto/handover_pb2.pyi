@@ -97,20 +97,22 @@ class Report(_message.Message):
     def __init__(self, id: _Optional[int] = ..., level: _Optional[str] = ..., message: _Optional[str] = ..., time_ms: _Optional[int] = ...) -> None: ...
 
 class EventJob(_message.Message):
-    __slots__ = ("type", "genome", "process", "url", "id", "state")
+    __slots__ = ("type", "genome", "process", "url", "id", "state", "retried")
     TYPE_FIELD_NUMBER: _ClassVar[int]
     GENOME_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
     URL_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
+    RETRIED_FIELD_NUMBER: _ClassVar[int]
     type: str
     genome: str
     process: str
     url: str
     id: str
     state: str
-    def __init__(self, type: _Optional[str] = ..., genome: _Optional[str] = ..., process: _Optional[str] = ..., url: _Optional[str] = ..., id: _Optional[str] = ..., state: _Optional[str] = ...) -> None: ...
+    retried: bool
+    def __init__(self, type: _Optional[str] = ..., genome: _Optional[str] = ..., process: _Optional[str] = ..., url: _Optional[str] = ..., id: _Optional[str] = ..., state: _Optional[str] = ..., retried: _Optional[bool] = ...) -> None: ...
 
 class Successor(_message.Message):
     __slots__ = ("token", "database")
@@ -201,6 +203,25 @@ class ListEventJobsResponse(_message.Message):
     running: _containers.RepeatedCompositeFieldContainer[EventJob]
     missing: str
     def __init__(self, started: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ..., overlapped: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ..., running: _Optional[_Iterable[_Union[EventJob, _Mapping]]] = ..., missing: _Optional[str] = ...) -> None: ...
+
+class CountOverlapsRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class CountOverlapsResponse(_message.Message):
+    __slots__ = ("jobs", "missing")
+    class JobsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: int
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[int] = ...) -> None: ...
+    JOBS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    jobs: _containers.ScalarMap[str, int]
+    missing: str
+    def __init__(self, jobs: _Optional[_Mapping[str, int]] = ..., missing: _Optional[str] = ...) -> None: ...
 
 class ListRequest(_message.Message):
     __slots__ = ("release", "contact", "states", "page_size", "page_token", "database", "database_contains")

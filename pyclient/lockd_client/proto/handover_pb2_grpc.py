@@ -65,6 +65,11 @@ class HandoverServiceStub:
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsResponse.FromString,
                 _registered_method=True)
+        self.CountOverlaps = channel.unary_unary(
+                '/lockd.handover.v1.HandoverService/CountOverlaps',
+                request_serializer=lockd__client_dot_proto_dot_handover__pb2.CountOverlapsRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_handover__pb2.CountOverlapsResponse.FromString,
+                _registered_method=True)
         self.Retry = channel.unary_unary(
                 '/lockd.handover.v1.HandoverService/Retry',
                 request_serializer=lockd__client_dot_proto_dot_handover__pb2.RetryRequest.SerializeToString,
@@ -133,6 +138,13 @@ class HandoverServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CountOverlaps(self, request, context):
+        """Asks the event service how many of its jobs each handover has overlapped.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Retry(self, request, context):
         """Resumes a failed or cancelled handover at the step that did not finish.
         """
@@ -195,6 +207,11 @@ def add_HandoverServiceServicer_to_server(servicer, server):
                     servicer.ListEventJobs,
                     request_deserializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_handover__pb2.ListEventJobsResponse.SerializeToString,
+            ),
+            'CountOverlaps': grpc.unary_unary_rpc_method_handler(
+                    servicer.CountOverlaps,
+                    request_deserializer=lockd__client_dot_proto_dot_handover__pb2.CountOverlapsRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_handover__pb2.CountOverlapsResponse.SerializeToString,
             ),
             'Retry': grpc.unary_unary_rpc_method_handler(
                     servicer.Retry,
@@ -359,6 +376,33 @@ class HandoverService:
             '/lockd.handover.v1.HandoverService/ListEventJobs',
             lockd__client_dot_proto_dot_handover__pb2.ListEventJobsRequest.SerializeToString,
             lockd__client_dot_proto_dot_handover__pb2.ListEventJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CountOverlaps(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.handover.v1.HandoverService/CountOverlaps',
+            lockd__client_dot_proto_dot_handover__pb2.CountOverlapsRequest.SerializeToString,
+            lockd__client_dot_proto_dot_handover__pb2.CountOverlapsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -98,7 +98,7 @@ def proxy_for(
         replacements[rf"db{id}\.example\.com:2081"] = f"127.0.0.1:{node_http_port}"
         replacements[rf"(?<=server db{id} )(.*port) 2081\b"] = rf"\1 {node_http_port}"
     replacements |= {
-        r"127\.0\.0\.1:2181\b": f"127.0.0.1:{handover_port}",
+        r"127\.0\.0\.1:21[89]1\b": f"127.0.0.1:{handover_port}",  # It stands in for the event service too.
         r"(listen|bind) :?2080\b": rf"\1 127.0.0.1:{grpc_port}",
         r"(listen|bind) :?443\b": rf"\1 127.0.0.1:{http_port}",
         r"/etc/ssl/locks\.example\.com\.pem": str(pem),

@@ -118,8 +118,9 @@ def test_web_console_works_behind_a_proxy_with_a_url_prefix(proxy: Proxy, backen
     assert failed == []
 
 
-def test_workflow_openapi_document_is_served_behind_a_proxy_with_a_url_prefix(proxy: Proxy) -> None:
-    assert proxy.http.get("/handover/openapi.json").json()["paths"].keys() >= {"/v1/handovers", "/v1/status"}
+@pytest.mark.parametrize("prefix", ["handover", "event"])
+def test_workflow_openapi_document_is_served_behind_a_proxy_with_a_url_prefix(proxy: Proxy, prefix: str) -> None:
+    assert proxy.http.get(f"/{prefix}/openapi.json").json()["paths"].keys() >= {"/v1/handovers", "/v1/status"}
 
 
 @pytest.mark.long("drives a browser through a proxy")

@@ -143,6 +143,19 @@ def test_correction_fails_the_job_without_a_second_run_or_follow_ups_and_a_retry
     assert site.runs == [3, 4]
 
 
+def test_job_remembers_every_handover_that_has_overlapped_any_of_its_runs(site):
+    untouched = site.dump()
+    job = site.dump(lambda: [site.hand_over(genes) for genes in (4, 5)])
+    assert job.overlapped_by == ("h2", "h3")
+    site.hand_over(6)
+    site.dump(lambda: site.hand_over(7), job=site.retry(job))
+    job = site.dump(job=site.retry(job))
+    assert job.state is State.COMPLETE
+    assert job.overlapped_by == ("h2", "h3", "h5")
+    assert untouched.overlapped_by == ()
+    assert [each.id for each in site.events.jobs.list(kind="event", labels={"overlapped": "yes"}).jobs] == [job.task]
+
+
 def test_running_job_reports_a_correction_once_and_links_to_its_handover(site, jobs, monkeypatch):
     submit_to = site.service.jobs.submit
 

@@ -67,6 +67,9 @@ class SmallRun:
     def progress(self, complete: int, total: int) -> None:
         self.progressed.append((complete, total))
 
+    def add_label(self, name: str, value: str) -> None:
+        raise NotImplementedError
+
     def set_mark(self, name: str, mark: Mark | None) -> None:
         """Stores nothing. test_order.py covers marks, with the real engine."""
 

@@ -224,7 +224,13 @@ def test_label_is_found_whatever_the_punctuation_between_its_words(jobs: Jobs) -
 
 @on(*ENCODINGS)
 def test_whole_label_is_found_in_any_case(jobs: Jobs) -> None:
-    for name in ("Ann+1@Example.org", "ann+1@example.org", "joann+1@example.org", "ann+1@example_org", "人@example.org"):
+    for name in (
+        "Ann+1@Example.org",
+        "ann+1@example.org",
+        "joann+1@example.org",
+        "ann+1@example_org",
+        "人@example.org",
+    ):
         jobs.submit(KIND, Submission({}, labels={"contact": name}))
     for text, count in {"ANN+1@example.ORG": 2, "ann+1": 0, "人@example.org": 1, "\0": 0}.items():
         assert len(jobs.list(kind=KIND, labels={"contact": listing.AnyCase(text)}).jobs) == count

@@ -475,7 +475,7 @@ def test_same_search_finds_a_strains_handover_and_its_events(handovers, events, 
     expect(events.locator("#rows th a")).to_have_text(["k12_str_k_12 · echo"])
 
 
-def test_job_and_the_correction_that_overlaps_it_link_to_each_other_until_it_is_retried(events, handovers, example):
+def test_job_and_the_correction_that_overlaps_it_link_to_each_other(events, handovers, example):
     first = example.stage("corrected_core_100_1", genes=1)
     example.run("gated", "corrected", "RUNNING", database_uri=first["tgtUri"])
     events.set_viewport_size(PHONE)
@@ -499,10 +499,34 @@ def test_job_and_the_correction_that_overlaps_it_link_to_each_other_until_it_is_
     press(events, "Retry")
     expect(events.locator("#answer .badge")).to_have_text("succeeded")
     expect(note).to_have_count(0)
-    expect(overlapped).to_have_count(0)
+    expect(overlapped.get_by_role("listitem")).to_have_text("corrected · gated (gated) succeeded after a retry")
+    handovers.goto("/ui/?database=corrected_core")
+    expect(handovers.locator("#rows tr").first).to_contain_text("overlapped 1 job")
+    expect(handovers.locator("#rows tr").last).not_to_contain_text("overlapped")
     handovers.goto(f"/ui/handover?token={first['token']}")
     expect(handovers.locator("#answer .note")).to_have_text("A newer handover has since replaced the target.")
     expect(handovers.locator("#answer")).to_contain_text("got the new content")
+
+
+@pytest.mark.parametrize(("path", "call"), [("/ui/", "overlaps"), ("/ui/handover?token={}", "event-jobs")])
+def test_page_blames_a_hanging_event_service_and_not_its_own_server(handovers, example, path, call):
+    token = example.stage(f"hung{len(call)}_core_100_1", genes=1)["token"]
+    hanging: list[Route] = []
+    answer = {"jobs": {}, "missing": "the event service does not answer"}
+    handovers.clock.install()
+    handovers.add_init_script("AbortSignal.timeout = () => new AbortController().signal")
+    handovers.route(f"**/{call}", lambda route: hanging.append(route))
+    handovers.goto(path.format(token))
+    eventually(lambda: handovers.evaluate("true") and hanging)  # Playwright handles routes only during its calls.
+    hanging.pop().fulfill(json=answer)
+    expect(handovers.get_by_text(answer["missing"])).to_be_visible()
+    handovers.clock.fast_forward(8000)  # The next request hangs, and all other polls get fresh data.
+    for _ in range(2):
+        with handovers.expect_response("**/v1/status"):
+            pass
+    expect(handovers.locator("#trouble")).to_be_hidden()
+    for route in hanging:
+        route.fulfill(json=answer)
 
 
 def test_no_retry_is_offered_once_a_database_is_superseded(events, handovers, example):

@@ -2,13 +2,15 @@
 
 import asyncio
 from dataclasses import replace
+from urllib.parse import urljoin
 
 import httpx
 import pytest
 
 from lockd.config import Auth
 from lockd.workflows import handover
-from lockd.workflows.jobs import State
+from lockd.workflows.http_client import Challenge
+from lockd.workflows.jobs import State, tables
 from lockd.workflows.jobs.store import update_job
 from lockd.workflows.serving.callers import TokenAuth
 from lockd.workflows.serving.event_jobs import EventJobs
@@ -43,7 +45,18 @@ class Site:
         (job,) = httpx.post(f"{self.url}/jobs", json=event, timeout=TIMEOUT_S, trust_env=False).json()["processes"]
         if is_running:
             self.change("event", job["task"], state=State.RUNNING, memory={"state": "RUNNING"})
-        return {"type": "broken", "genome": genome, "process": job["process"], "url": f"{self.url}/{job['page']}"}
+        return {"type": "broken", "genome": genome, "process": job["process"], "url": urljoin(self.url, job["page"])}
+
+    def overlap(self, genome, *handovers):
+        """Adds a job that has failed because these handovers have overlapped it."""
+        self.add_job(genome, self.target)
+        (job,) = self.jobs.list(kind="event", labels={"genome": genome}).jobs
+        correction = {"kind": "REPLACED", "handover": handovers[0], "url": "", "text": "replaced"}
+        memory = {"correction": correction, "overlapped_by": handovers}
+        self.change("event", job.id, state=State.FAILED, ended_ms=1, memory=memory)
+        with self.jobs.database.writing() as connection:
+            connection.execute(tables.labels.insert().values(name="overlapped", value="yes", job=job.number))
+        return job
 
     def change(self, kind, id, **values):
         number = self.jobs.get(kind, id).number
@@ -51,7 +64,7 @@ class Site:
             update_job(connection, number, **values)
 
     def found(self, may_see=lambda _lock: True):
-        return EventJobs(self.settings).of(self.jobs.get("handover", "h"), may_see)
+        return EventJobs(self.settings, Challenge(), may_see).of(self.jobs.get("handover", "h"))
 
 
 @pytest.fixture(autouse=True)
@@ -104,9 +117,9 @@ async def test_event_service_that_requires_a_token_refuses_only_the_first_reques
         callers = TokenAuth(LockdSettings(endpoints=(f"127.0.0.1:{node.port}",)))
         async with serving(tmp_path, kind="event", make=event_service(events), callers=callers) as service:
             monkeypatch.setenv("LOCKD_TOKEN", secret("handovers"))
-            reader = EventJobs(Site(tmp_path, service).settings)
+            reader = EventJobs(Site(tmp_path, service).settings, Challenge(), lambda _lock: True)
             for _ in range(3):
-                found = await asyncio.to_thread(reader.of, service.jobs.get("handover", "h"), lambda _lock: True)
+                found = await asyncio.to_thread(reader.of, service.jobs.get("handover", "h"))
                 assert not found.missing
             metrics = (await call(service, "GET", "/metrics", "handovers")).text
     assert [line.split()[-1] for line in metrics.splitlines() if "UNAUTHENTICATED" in line.upper()] == ["1.0"]
@@ -116,3 +129,51 @@ def test_command_line_shows_a_handovers_jobs_with_their_states(site):
     site.change("handover", "h", memory={"event_jobs": [site.add_job("newt", site.target)]})
     with started(site.folder, make=handover_service(site.settings)) as service:
         assert "(broken of newt): queued\n" in run(service, "get", "h").stdout
+
+
+def test_links_to_jobs_have_the_event_services_public_url_whenever_they_were_stored(tmp_path, events):  # noqa: F811
+    public = "https://locks.example/event"
+    with started(tmp_path, kind="event", make=event_service(events), place={"public_url": public}) as service:
+        site = Site(tmp_path, service)
+        new = [site.add_job("newt", site.target, is_running=True), site.add_job("toad", "")]
+        old = [job | {"url": job["url"].replace(public, site.url)} for job in new]
+        site.change("handover", "h", memory={"event_jobs": [*new, *old]})
+        found = site.found()
+    assert [job.state for job in found.started] == ["RUNNING", "SUBMITTED"] * 2
+    assert {job.url.partition("?")[0] for job in (*found.started, *found.running)} == {f"{public}/ui/job"}
+
+
+def test_overlaps_are_counted_for_each_handover_within_the_callers_prefixes(site):
+    site.overlap("newt", "g", "h")
+    site.overlap("toad", "h")
+    site.add_job("frog", site.target)
+    assert EventJobs(site.settings, Challenge(), lambda _lock: True).count_overlaps().jobs == {"g": 1, "h": 2}
+    assert EventJobs(site.settings, Challenge(), "event:fail:toad".__eq__).count_overlaps().jobs == {"h": 1}
+
+
+@pytest.mark.parametrize("is_from_0_21", [False, True])
+def test_handover_still_names_an_overlapped_job_after_its_retry(site, is_from_0_21):
+    job = site.overlap("newt", "h")
+    if is_from_0_21:
+        site.change("event", job.id, memory={"correction": site.jobs.get("event", job.id).memory["correction"]})
+    with started(site.folder, make=handover_service(site.settings)) as service:
+        assert "(broken of newt): failed\n" in run(service, "get", "h").stdout
+        retry = f"{site.url}/v1/jobs/fail/{job.spec['job']}/retry"
+        httpx.post(retry, json={}, timeout=TIMEOUT_S, trust_env=False).raise_for_status()
+        assert "(broken of newt): queued after a retry\n" in run(service, "get", "h").stdout
+
+
+def test_command_line_lists_overlaps_or_says_why_it_cannot(site):
+    site.overlap("newt", "h")
+    with started(site.folder, make=handover_service(site.settings)) as service:
+        assert "overlapped 1 job" in run(service, "list").stdout
+    down = f"http://127.0.0.1:{free_port()}"
+    with started(site.folder, make=handover_service(replace(site.settings, events=down))) as service:
+        listed = run(service, "list")
+    assert samples.CORE in listed.stdout
+    assert f"overlapped jobs may be missing here: the event service at {down} does not answer" in listed.stderr
+
+
+def test_event_service_gets_no_more_requests_once_the_time_of_a_call_is_up(site, monkeypatch):
+    monkeypatch.setattr("lockd.workflows.serving.event_jobs.TIMEOUT_S", 0)
+    assert site.found().missing == "the event service is slow to answer"

@@ -43,6 +43,32 @@ def test_url_of_the_console_has_a_host_that_browsers_can_use(tmp_path, monkeypat
     assert ListenSettings.of(values, 0).console_url(7) == url
 
 
+@pytest.mark.parametrize("end", ["", "/", "/ui", "/ui/"])
+def test_public_url_replaces_the_listen_address_in_links(end: str) -> None:
+    listen = ListenSettings.of({"public_url": f"https://locks.example/handover{end}"}, 0)
+    assert listen.console_url(7) == "https://locks.example/handover/ui/"
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "locks.example/handover",
+        "/handover",
+        "ftp://locks.example",
+        "https://ann:S3cret@locks.example",
+        "https://locks.example/?a=b",
+        "https://locks.example:99999",
+        "https://[::1/",
+        "https://locks.example/a\u200bb",
+        f"https://locks.example/{'é' * 90}",
+    ],
+)
+def test_invalid_public_url_is_refused_without_being_quoted(url: str) -> None:
+    with pytest.raises(BadSetting, match=r"public_url (must be a URL|is too long)") as refusal:
+        ListenSettings.of({"public_url": url}, 0)
+    assert "S3cret" not in str(refusal.value)
+
+
 def test_non_loopback_listen_address_requires_tls_and_access_tokens(tmp_path: Path) -> None:
     cert, key = CertificateAuthority(tmp_path).node(1)
     files = {"tls_cert": str(cert), "tls_key": str(key)}

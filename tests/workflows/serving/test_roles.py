@@ -67,6 +67,8 @@ ACCESS = {
         **COMMON,
         "DryRun": LOCK,
         "ListEventJobs": READ,
+        "CountOverlaps": READ,
+        "GET /v1/overlaps": READ,
         "POST /v1/dry-runs": LOCK,
         "POST /v1/handovers": LOCK,
         "POST /v1/handovers/{token}/retry": LOCK,

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import urljoin, urlsplit
 
 from lockd.workflows.databases import announcements
 from lockd.workflows.databases.announcements import Event
@@ -64,7 +64,7 @@ def _jobs_in(answer: Any, event: Event, service_url: str) -> Iterator[dict[str, 
     jobs = answer.get("processes") if isinstance(answer, dict) else None
     for job in jobs if isinstance(jobs, list) else ():
         if isinstance(job, dict):
-            url = f"{root}/{job['page']}" if "page" in job else ""
+            url = urljoin(f"{root}/", str(job["page"])) if "page" in job else ""
             yield {"type": event.type, "genome": event.genome, "process": str(job.get("process", "")), "url": url}
 
 

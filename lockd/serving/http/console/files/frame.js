@@ -45,7 +45,7 @@ const STATUS_EVERY_MS = 2000;
 const SLOWEST_MS = 10_000;
 const LATE_MS = 3000;
 
-const polls = []; // The latest outcome of everything that the page polls: {problem, loadedAt, everyMs}.
+const polls = []; // The latest outcome of everything that the page polls: {problem, loadedAt, lateMs}.
 let statusOnItsWay = null;
 
 /** Loads the status. Callers that ask at the same time share one request. */
@@ -57,10 +57,11 @@ function loadStatus() {
 /** Polls `load` while the page is visible, and passes each result to `show`. Returns a function that reloads at once.
  *
  *  `load` gets a signal that aborts when a newer call replaces it. If `ticks` is true, `show` is also called every
- *  second, to keep durations current.
+ *  second, to keep durations current. `asksOthers` says that the server may wait for another one, and then names it in
+ *  its answer, so that a late answer is not the server's fault.
  */
-export function live(load, show, everyMs = 2000, { ticks = true } = {}) {
-  const state = { problem: null, loadedAt: 0, everyMs };
+export function live(load, show, everyMs = 2000, { ticks = true, asksOthers = false } = {}) {
+  const state = { problem: null, loadedAt: 0, lateMs: asksOthers ? Infinity : 2 * everyMs + LATE_MS };
   let found,
     latest = null,
     timer = 0,
@@ -101,8 +102,7 @@ export function live(load, show, everyMs = 2000, { ticks = true } = {}) {
   return poll;
 }
 
-const isOld = ({ problem, loadedAt, everyMs }) =>
-  problem || (loadedAt > 0 && performance.now() - loadedAt > 2 * everyMs + LATE_MS);
+const isOld = ({ problem, loadedAt, lateMs }) => problem || (loadedAt > 0 && performance.now() - loadedAt > lateMs);
 
 function drawState() {
   drawWho();

@@ -32,7 +32,8 @@ function line(job) {
   ]);
 }
 
-const refresh = jobList(load, line, "No events have been submitted yet.");
+// The list of one process includes jobs from its eHive pipeline.
+const refresh = jobList(load, line, "No events have been submitted yet.", { asksOthers: true });
 
 /** Parses the JSON that the user entered for an event's other fields. Numbers keep their text, so none is rounded. */
 function rest(text) {

@@ -77,7 +77,7 @@ function showEventJobs(found) {
     jobsSection(
       "Jobs that it has overlapped",
       overlapped,
-      "They cannot succeed, because it changed their database while they ran, or may have. Do not use their output.",
+      "It changed their database while they ran, or may have. Such a run cannot succeed, so do not use its output.",
     ),
     jobsSection(
       "Jobs that are running on its target",
@@ -100,9 +100,9 @@ function jobsSection(title, jobs, explanation) {
   );
 }
 
-function eventJob({ type, genome, process, url, state }) {
+function eventJob({ type, genome, process, url, state, retried }) {
   const link = linkIfKnown(state === "DELETED" ? "" : url, said(`${genome} · ${process}`));
-  return h("li", {}, link, " (", said(type), ") ", state && stateBadge(state));
+  return h("li", {}, link, " (", said(type), ") ", state && stateBadge(state), retried && " after a retry");
 }
 
 const STOPPED = "It will be stopped. Unless its metadata are already loaded, the target gets its former content back.";
@@ -124,4 +124,4 @@ function buttons({ state, database, endedMs }, obstacle) {
 const refresh = jobPage(load, show);
 
 // These are loaded separately, so that a slow event service does not hold up the rest of the page.
-live(() => unlessMissing(ask("GET", `${path}/event-jobs`)), showEventJobs, 2000, { ticks: false });
+live(() => unlessMissing(ask("GET", `${path}/event-jobs`)), showEventJobs, 2000, { ticks: false, asksOthers: true });

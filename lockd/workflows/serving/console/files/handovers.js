@@ -1,13 +1,17 @@
 // The handover service's front page: a list of handovers, newest first, and a form for submitting one.
 
 import { ask, refusal } from "./api.js";
+import { badge } from "./badges.js";
 import { blockerLink, loadBlockers } from "./blockers.js";
-import { byId, cell, exactInput, h, said, tableRow } from "./dom.js";
-import { dialog, field, node, tell } from "./frame.js";
+import { byId, cell, exactInput, h, hint, put, said, tableRow } from "./dom.js";
+import { dialog, field, live, node, tell } from "./frame.js";
+import { plural } from "./times.js";
 import { currentStep, excerpt, jobList, stateBadge, submitJob, submitted, waitsFor } from "./work.js";
 
 const ROWS = 50;
 const MAIL = "lockd.mail";
+
+let overlaps = {}; // The number of event jobs that each handover has overlapped, by its ID.
 
 const page = (token) => `handover?${new URLSearchParams({ token })}`;
 
@@ -25,7 +29,7 @@ function line(handover) {
   const link = h("a", { href: page(handover.token) }, said(handover.database));
   return tableRow({ key: handover.token }, [link, h("small", {}, said(handover.contact))], [
     cell("State", stateBadge(handover.state), stepOf(handover)),
-    cell("Last message", waitsFor(handover, blockerLink) ?? excerpt(handover.summary)),
+    cell("Last message", waitsFor(handover, blockerLink) ?? excerpt(handover.summary), overlapOf(handover)),
     cell("Submitted", submitted(handover, handover.endedMs)),
   ]);
 }
@@ -36,7 +40,20 @@ function stepOf(handover) {
   return step && h("small", {}, `${step.name}, `, done);
 }
 
+function overlapOf({ token }) {
+  if (!Object.hasOwn(overlaps, token)) return null;
+  return h("small", {}, badge("warn", `overlapped ${plural(overlaps[token], "job", "jobs")}`));
+}
+
+function showOverlaps({ jobs, missing }) {
+  overlaps = missing ? { ...overlaps, ...jobs } : jobs;
+  put(byId("overlaps"), Boolean(missing) && hint("Overlapped jobs may be missing here: ", said(missing)));
+}
+
 const refresh = jobList(load, line, "No handovers have been submitted yet.");
+
+// These are loaded separately, so that a slow event service does not hold up the list.
+live(() => ask("GET", "overlaps"), showOverlaps, 2000, { ticks: false, asksOthers: true });
 
 /** Puts a password after the user of a URI. Anywhere else, as in a path with an @, the service would show it. */
 function withPassword(uri, password) {

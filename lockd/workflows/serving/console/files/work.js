@@ -189,9 +189,10 @@ export function action(verb, subject, effect) {
 /** Keeps a paginated list with a search form up to date, and returns a function that reloads it.
  *
  *  `load` receives the search fields and a page token, and returns the rows, the next page's token and why any
- *  rows are missing. `line` turns a row into an element, and `nothing` is the text for an empty list.
+ *  rows are missing. `line` turns a row into an element, and `nothing` is the text for an empty list. `options`
+ *  are those of live().
  */
-export function jobList(load, line, nothing) {
+export function jobList(load, line, nothing, options) {
   const pages = pager(() => reload());
   const wanted = searchForm(byId("search"), pages.restart);
 
@@ -207,6 +208,6 @@ export function jobList(load, line, nothing) {
   // The notice stays, because the record that could say the same is gone.
   if (sessionStorage.getItem(NOTICE)) tell(said(sessionStorage.getItem(NOTICE)), "waiting");
   sessionStorage.removeItem(NOTICE);
-  const reload = live(() => load(wanted(), pages.cursor()), show);
+  const reload = live(() => load(wanted(), pages.cursor()), show, 2000, options);
   return reload;
 }
