@@ -104,7 +104,8 @@ class _TransientRun:
 
     def _ignore(self, *_args: object, **_kwargs: object) -> None: ...
 
-    show_output = report = status = notify = progress = set_mark = lock = take_slots = unlock = wait_until = _ignore
+    show_output = report = status = notify = progress = add_label = set_mark = _ignore
+    lock = take_slots = unlock = wait_until = _ignore
 
     def stored_spec(self) -> Mapping[str, Any]:
         return self.spec
