@@ -92,7 +92,7 @@ SUITES = [
     Suite(
         "slow-cluster",
         "Commands run and jobs keep their locks on slow disks and links, beside etcd.",
-        8,
+        9,
         ("tests.suites.slow_cluster.run",),
     ),
     Suite(

@@ -41,8 +41,11 @@ def main(names: tuple[str, ...], seconds: float, at_once: int, etcd: bool, keep:
     click.echo(f"after a failure, the logs stay in {folder}\nbefore: {load()}")
     cases = [CASES[name] for name in dict.fromkeys(names or CASES)]
     services = ("lockd", "etcd") if etcd else ("lockd",)
-    with ThreadPoolExecutor(at_once) as pool:
-        trials = {case: [pool.submit(_run_trial, case, each, folder, seconds) for each in services] for case in cases}
+    trials = {}
+    for group in _in_groups(cases):
+        with ThreadPoolExecutor(at_once) as pool:
+            for case in group:
+                trials[case] = [pool.submit(_run_trial, case, each, folder, seconds) for each in services]
     results = {case: [trial.result() for trial in pair] for case, pair in trials.items()}
     click.echo(f"after: {load()}\n")
     click.echo(table(COLUMNS, [row for case in cases for row in rows(case, *results[case])]))
@@ -54,12 +57,19 @@ def main(names: tuple[str, ...], seconds: float, at_once: int, etcd: bool, keep:
         shutil.rmtree(folder)
 
 
+def _in_groups(cases: list[Case]) -> list[list[Case]]:
+    """Returns the groups that run one after another. A case with many holders needs the CPU, so it runs alone."""
+    return [[case for case in cases if not case.holders], *([case] for case in cases if case.holders)]
+
+
 def _run_trial(case: Case, service: str, parent: Path, seconds: float) -> Result | None:
     """Returns the result of one service in one case, or None if the trial could not be completed."""
     folder = parent / f"{case.name}-{service}".replace(":", "-")
     done = run_isolated(f"{__package__}.trial", [case.name, service, str(folder), str(seconds)], capture=True)
     if done.returncode:
-        click.echo(f"{case.name} on {service} did not finish:\n{done.stderr}")
+        log = folder.with_name(f"{folder.name}.stderr")
+        log.write_text(done.stderr)
+        click.echo(f"{case.name} on {service} did not finish, and {log} says why")
         return None
     click.echo(f"{case.name} on {service} has finished")
     return msgspec.json.decode(done.stdout, type=Result)
