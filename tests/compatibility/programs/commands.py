@@ -14,7 +14,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -202,8 +201,9 @@ def run_a_crontab(folder: Path) -> None:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as cron:
         assert cron.stdout is not None
         assert cron.stdout.readline()
-        while not (jobs := asked("jobs", "runs", "jobs", "crontab/")["jobs"]) and cron.poll() is None:
-            time.sleep(0.05)
+        jobs: list[Any] = []
+        while not jobs and cron.poll() is None:  # It declares its jobs in the background.
+            jobs = asked("jobs", "runs", "jobs", "crontab/")["jobs"]
         cron.terminate()
         assert cron.wait() == 0
     assert (jobs[0]["state"], jobs[0]["last_attempt"]["attempts"]) == ("not_yet_run", 0)
