@@ -71,6 +71,7 @@ func (c *calls) do(ctx context.Context, w *wait, timeout time.Duration, cluster 
 			attempt++
 			sent := now()
 			message := operation(attempt)
+			patience = clamp((end-sent)/2, minPause, s.allowForRoundTrips(allowed))
 			result, wasQueued, err := s.exchange(ctx, message, patience, end)
 			if err == nil || wasQueued {
 				w.answered(wasQueued)

@@ -17,6 +17,8 @@ import (
 const (
 	batchBytes = 12 << 10 // Every node accepts messages of 16 KiB.
 	clockFresh = time.Minute
+	pingAfter  = 0.6 // A silent node is pinged after this share of the time for which it may be silent.
+	pingID     = 0
 )
 
 // stream is a connection to one node, with a Stream call that carries all operations. It is never reopened.
@@ -38,6 +40,9 @@ type stream struct {
 	received  uint64 // the number of messages from the node
 	clockMs   uint64
 	clockRead time.Duration
+	isPinged  bool
+	pingSent  time.Duration
+	roundTrip time.Duration // how long the latest ping took, including the handshakes if it was the first
 }
 
 // openStream starts to connect to a node in the background. The stream ends when ctx is done.
@@ -45,7 +50,7 @@ func openStream(ctx context.Context, address string, options []grpc.DialOption, 
 	ctx, cancel := context.WithCancel(ctx)
 	s := &stream{address: address, opened: now(), cancel: cancel, wake: make(chan struct{}, 1),
 		ready: make(chan struct{}), ended: make(chan struct{}), pending: map[uint64]chan *lockdpb.Result{}}
-	s.send(statusOperation(0))
+	s.ping()
 	go func() { s.end(s.run(ctx, options, own)) }()
 	return s
 }
@@ -74,15 +79,16 @@ func (s *stream) awaitReady(ctx context.Context, patience time.Duration) *failur
 }
 
 // exchange sends an operation and returns its result. It ends the stream if the node sends nothing at all for as long
-// as patience. A node that is merely slow has until end, and a queued request has no time limit.
+// as patience, despite a ping. A node that is merely slow has until end, and a queued request has no time limit.
 func (s *stream) exchange(ctx context.Context, operation *lockdpb.Operation, patience, end time.Duration) (
 	result *lockdpb.Result, wasQueued bool, failed *failure) {
 	received := s.messagesReceived()
 	results := s.send(operation)
 	defer s.forget(operation.Id)
-	ticker := time.NewTicker(patience)
-	defer ticker.Stop()
-	for ticks := ticker.C; ; {
+	untilPing := time.Duration(pingAfter * float64(patience))
+	timer := time.NewTimer(untilPing)
+	defer timer.Stop()
+	for ticks, hasPinged := timer.C, false; ; {
 		select {
 		case result = <-results:
 			if result == nil {
@@ -100,13 +106,42 @@ func (s *stream) exchange(ctx context.Context, operation *lockdpb.Operation, pat
 			return nil, wasQueued, unanswered(ctx.Err().Error(), true)
 		case <-ticks:
 			before := received
-			if received = s.messagesReceived(); received == before {
+			received = s.messagesReceived()
+			switch {
+			case received == before && hasPinged:
 				s.end(unanswered("the node did not respond", false))
-			} else if now() >= end {
+			case now() >= end:
 				return nil, false, unanswered("the call timed out", true)
+			case received == before:
+				hasPinged = true
+				s.ping()
+				timer.Reset(patience - untilPing)
+			default:
+				hasPinged = false
+				timer.Reset(clamp(end-now(), 0, untilPing))
 			}
 		}
 	}
+}
+
+// ping asks for the node's status, unless a ping is pending. The stream ends if the node cannot commit.
+func (s *stream) ping() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.isPinged {
+		s.isPinged, s.pingSent = true, now()
+		s.enqueue(pingID, statusOperation(0))
+	}
+}
+
+// allowForRoundTrips extends a time limit for a node whose responses are known to be slow.
+func (s *stream) allowForRoundTrips(limit time.Duration) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if limit < 3*s.roundTrip {
+		return 3 * s.roundTrip
+	}
+	return limit
 }
 
 // clock returns the cluster clock, if the node has reported it recently.
@@ -148,14 +183,19 @@ func (s *stream) send(operation *lockdpb.Operation) <-chan *lockdpb.Result {
 		return results
 	}
 	s.lastID++
-	operation.Id = s.lastID
-	s.pending[operation.Id] = results
+	s.pending[s.lastID] = results
+	s.enqueue(s.lastID, operation)
+	return results
+}
+
+// enqueue hands an operation to the writer. The caller must hold mu.
+func (s *stream) enqueue(id uint64, operation *lockdpb.Operation) {
+	operation.Id = id
 	s.outbox = append(s.outbox, operation)
 	select {
 	case s.wake <- struct{}{}:
 	default:
 	}
-	return results
 }
 
 func (s *stream) forget(id uint64) {
@@ -187,13 +227,18 @@ func (s *stream) run(ctx context.Context, options []grpc.DialOption, own *ownClu
 		if err != nil {
 			return streamFailure(status.Convert(err), call.Trailer().Get("lockd-reason"))
 		}
-		if isFirst {
-			for _, result := range response.Results {
-				if failed := failureIn(result); failed != nil {
-					return failed
-				}
+		for _, result := range response.Results {
+			if result.Id != pingID {
+				continue
+			}
+			if failed := failureIn(result); failed != nil {
+				return failed
+			}
+			if isFirst {
 				s.node = result.GetStatus()
 			}
+		}
+		if isFirst {
 			if failed := own.admit(s.address, s.node); failed != nil {
 				return failed
 			}
@@ -212,6 +257,9 @@ func (s *stream) deliver(results []*lockdpb.Result) {
 	for _, result := range results {
 		if report := result.GetStatus(); isReady(report) {
 			s.clockMs, s.clockRead = report.ClockMs, now()
+		}
+		if result.Id == pingID {
+			s.isPinged, s.roundTrip = false, now()-s.pingSent
 		}
 		select {
 		case s.pending[result.Id] <- result:
@@ -267,6 +315,8 @@ func failureIn(result *lockdpb.Result) *failure {
 		return unanswered(message, false)
 	} else if report != nil && !isReady(report) {
 		return failureOf(codes.Unavailable, "NO_LEADER", "the node knows no leader")
+	} else if report.GetStalled() {
+		return unanswered("the node has stalled", false)
 	}
 	return nil
 }

@@ -98,9 +98,9 @@ export class Calls {
         }
         try {
           const stream = await this.#connect(end, signal, isBackground)
-          const patience = clamp((end - now()) / 2, MIN_PAUSE, allowed)
           address = this.#endpoints[0]
-          await stream.ready(patience)
+          await stream.ready(clamp((end - now()) / 2, MIN_PAUSE, allowed))
+          const patience = clamp((end - now()) / 2, MIN_PAUSE, Math.max(allowed, 3 * stream.roundTrip))
           this.#hasConnected = true
           if (signal?.aborted) throw new Failure('the call was aborted')
           const sent = now()

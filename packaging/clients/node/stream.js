@@ -8,6 +8,7 @@ import { now } from './clock.js'
 
 const BATCH_BYTES = 12 * 1024 // Every node accepts messages of 16 KiB.
 const CLOCK_FRESH = 60
+const PING_AFTER = 0.6 // A silent node is pinged after this share of the time for which it may be silent.
 const LONGEST_TIMER = 2 ** 31 - 1
 
 /** These reasons mean that nothing changed, and that the call can be retried on another node. */
@@ -42,6 +43,8 @@ export class Stream {
   endedAt
   /** The ID of the node's cluster, and then those that it was restored from. It is set once the stream is ready. */
   clusters
+  /** How long the latest ping took, including the handshakes if it was the first. */
+  roundTrip = 0
 
   #call
   #pending = new Map() // a callback for each operation, by id
@@ -50,6 +53,7 @@ export class Stream {
   #received = 0 // the number of messages from the node
   #clock
   #handshake
+  #isPinged = false
 
   /** Opens the stream. `admit` gets the node's first status, and returns a Failure if the node must not be used. */
   constructor(channel, metadata, admit) {
@@ -58,10 +62,10 @@ export class Stream {
     this.#call.on('error', (error) => this.end(streamFailure(error)))
     this.#call.on('end', () => setImmediate(() => this.end(new Failure('the node ended the stream'))))
     this.#handshake = new Promise((resolve) => {
-      this.#send({ status: {} }, (result) => {
-        const failure = result ? (failureIn(result) ?? admit(result.status)) : this.cause
+      this.#ping((status) => {
+        const failure = this.cause ?? admit(status)
         if (failure) this.end(failure)
-        else this.clusters = [result.status.cluster_id, ...result.status.restored_from]
+        else this.clusters = [status.cluster_id, ...status.restored_from]
         resolve()
       })
     })
@@ -84,8 +88,8 @@ export class Stream {
 
   /**
    * Sends an operation and resolves to its result. The stream is ended if the node sends nothing at all for `patience`
-   * seconds. A node that is merely slow has until `end`, and a queued request calls `onQueued` and has `wait` seconds
-   * more.
+   * seconds, despite a ping. A node that is merely slow has until `end`, and a queued request calls `onQueued` and has
+   * `wait` seconds more.
    */
   exchange(operation, { patience, end, wait, signal, onQueued }) {
     return new Promise((resolve, reject) => {
@@ -101,13 +105,15 @@ export class Stream {
       }
       const giveUp = (message) => finish(new Failure(message, { isInDoubt: true }))
       const abort = () => giveUp('the call was aborted')
-      const watch = (seconds, received = this.#received) => {
+      const watch = (seconds, hasPinged = false, received = this.#received) => {
         clearTimeout(timer)
         if (1000 * seconds > LONGEST_TIMER) return
         timer = setTimeout(() => {
-          if (wasQueued || received === this.#received) this.end(new Failure('the node did not respond'))
-          else if (now() >= end) giveUp('the call timed out')
-          else watch(patience)
+          const isSilent = received === this.#received
+          if (wasQueued || (isSilent && hasPinged)) return this.end(new Failure('the node did not respond'))
+          if (now() >= end) return giveUp('the call timed out')
+          if (isSilent) this.#ping()
+          watch(isSilent ? (1 - PING_AFTER) * patience : Math.min(PING_AFTER * patience, end - now()), isSilent)
         }, 1000 * seconds)
       }
       const id = this.#send(operation, (result) => {
@@ -121,7 +127,7 @@ export class Stream {
         finish(failure, result)
         if (failure?.canRetry) this.end(new Failure(failure.message, { reason: failure.reason }))
       })
-      watch(patience)
+      watch(PING_AFTER * patience)
       signal?.addEventListener('abort', abort)
     })
   }
@@ -134,6 +140,21 @@ export class Stream {
     this.#call.cancel()
     for (const callback of this.#pending.values()) callback()
     this.#pending.clear()
+  }
+
+  /** Asks for the node's status, unless a ping is pending. The stream ends if the node cannot commit. */
+  #ping(callback) {
+    if (this.#isPinged) return
+    this.#isPinged = true
+    const sent = now()
+    const id = this.#send({ status: {} }, (result) => {
+      this.#pending.delete(id)
+      this.#isPinged = false
+      this.roundTrip = now() - sent
+      const failure = result && failureIn(result)
+      if (failure) this.end(failure)
+      callback?.(result?.status)
+    })
   }
 
   /** Queues an operation and returns its id. The callback gets each result, or nothing if the stream ends. */
@@ -173,6 +194,7 @@ function failureIn({ error, status }) {
     return new Failure('the node is older than lockd 0.21: upgrade the cluster first')
   }
   if (status && !isReady(status)) return new Failure('the node knows no leader', { reason: 'NO_LEADER' })
+  if (status?.stalled) return new Failure('the node has stalled')
   if (!error) return undefined
   const { code, reason, message } = error
   const canRetry = RETRYABLE.has(code) && !FINAL.has(reason)

@@ -1,6 +1,7 @@
 """Provides real and fake nodes that serve both gRPC and HTTP. The HTTP port is at a fixed offset from the gRPC port."""
 
 import json
+import queue
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -47,6 +48,7 @@ class FakeNode(fake_node.FakeNode):
 
     def __init__(self, node_id: int = 1, **options: Any) -> None:
         self.has_route = True
+        self.answers_pings = False  # whether a stream goes on while one of its calls hangs
         self.unrouted = 0  # the number of requests that have got a 404
         super().__init__(node_id, port=free_port(beside=HTTP_OFFSET), cluster_id="original", **options)
         self._gateway = _Gateway(self)
@@ -57,6 +59,12 @@ class FakeNode(fake_node.FakeNode):
             self.unrouted += 1
             context.abort(grpc.StatusCode.UNIMPLEMENTED, "unexpected HTTP status 404")
         yield from super().Stream(requests, context)
+
+    def _operate(self, operation: lockd_pb2.Operation, results: queue.SimpleQueue[Any]) -> None:
+        if self.answers_pings:
+            threading.Thread(target=super()._operate, args=(operation, results), daemon=True).start()
+        else:
+            super()._operate(operation, results)
 
     def break_connections(self) -> None:
         """Ends all streams, and all HTTP requests that are waiting for a lock."""

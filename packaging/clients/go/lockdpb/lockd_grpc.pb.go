@@ -64,6 +64,18 @@ type LockServiceClient interface {
 	// Removes a run record, so that its work can run again, or a scheduled job, so that it is not reported as overdue.
 	// Requires the identity that made the last attempt, or the admin role for the name.
 	ForgetRun(ctx context.Context, in *ForgetRunRequest, opts ...grpc.CallOption) (*ForgetRunResponse, error)
+	// Stops a run as a break does, and makes it final, so that nobody starts it again until it is forgotten. A success
+	// stays a success. Requires the admin role for the name.
+	CancelRun(ctx context.Context, in *CancelRunRequest, opts ...grpc.CallOption) (*CancelRunResponse, error)
+	// Keeps all hosts from starting a scheduled job for a while. A running attempt goes on, and the runs that are
+	// requested meanwhile are skipped. Only one with a period can run after the pause. Requires the admin role for
+	// the name.
+	PauseJob(ctx context.Context, in *PauseJobRequest, opts ...grpc.CallOption) (*PauseJobResponse, error)
+	// Ends the pause of a scheduled job early. Requires the admin role for the name.
+	ResumeJob(ctx context.Context, in *ResumeJobRequest, opts ...grpc.CallOption) (*ResumeJobResponse, error)
+	// Makes scheduled jobs known before they run, so that they are listed, can be paused and can become overdue. A job
+	// that exists gets the new schedule or allowance, if either has changed. It is safe to repeat this call.
+	DeclareJobs(ctx context.Context, in *DeclareJobsRequest, opts ...grpc.CallOption) (*DeclareJobsResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
@@ -265,6 +277,42 @@ func (c *lockServiceClient) ForgetRun(ctx context.Context, in *ForgetRunRequest,
 	return out, nil
 }
 
+func (c *lockServiceClient) CancelRun(ctx context.Context, in *CancelRunRequest, opts ...grpc.CallOption) (*CancelRunResponse, error) {
+	out := new(CancelRunResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/CancelRun", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) PauseJob(ctx context.Context, in *PauseJobRequest, opts ...grpc.CallOption) (*PauseJobResponse, error) {
+	out := new(PauseJobResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/PauseJob", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) ResumeJob(ctx context.Context, in *ResumeJobRequest, opts ...grpc.CallOption) (*ResumeJobResponse, error) {
+	out := new(ResumeJobResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/ResumeJob", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) DeclareJobs(ctx context.Context, in *DeclareJobsRequest, opts ...grpc.CallOption) (*DeclareJobsResponse, error) {
+	out := new(DeclareJobsResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/DeclareJobs", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockServiceClient) OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error) {
 	out := new(OpenSessionResponse)
 	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/OpenSession", in, out, opts...)
@@ -460,6 +508,18 @@ type LockServiceServer interface {
 	// Removes a run record, so that its work can run again, or a scheduled job, so that it is not reported as overdue.
 	// Requires the identity that made the last attempt, or the admin role for the name.
 	ForgetRun(context.Context, *ForgetRunRequest) (*ForgetRunResponse, error)
+	// Stops a run as a break does, and makes it final, so that nobody starts it again until it is forgotten. A success
+	// stays a success. Requires the admin role for the name.
+	CancelRun(context.Context, *CancelRunRequest) (*CancelRunResponse, error)
+	// Keeps all hosts from starting a scheduled job for a while. A running attempt goes on, and the runs that are
+	// requested meanwhile are skipped. Only one with a period can run after the pause. Requires the admin role for
+	// the name.
+	PauseJob(context.Context, *PauseJobRequest) (*PauseJobResponse, error)
+	// Ends the pause of a scheduled job early. Requires the admin role for the name.
+	ResumeJob(context.Context, *ResumeJobRequest) (*ResumeJobResponse, error)
+	// Makes scheduled jobs known before they run, so that they are listed, can be paused and can become overdue. A job
+	// that exists gets the new schedule or allowance, if either has changed. It is safe to repeat this call.
+	DeclareJobs(context.Context, *DeclareJobsRequest) (*DeclareJobsResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
@@ -549,6 +609,18 @@ func (UnimplementedLockServiceServer) ListPeriodicJobs(context.Context, *ListPer
 }
 func (UnimplementedLockServiceServer) ForgetRun(context.Context, *ForgetRunRequest) (*ForgetRunResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method ForgetRun not implemented")
+}
+func (UnimplementedLockServiceServer) CancelRun(context.Context, *CancelRunRequest) (*CancelRunResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method CancelRun not implemented")
+}
+func (UnimplementedLockServiceServer) PauseJob(context.Context, *PauseJobRequest) (*PauseJobResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method PauseJob not implemented")
+}
+func (UnimplementedLockServiceServer) ResumeJob(context.Context, *ResumeJobRequest) (*ResumeJobResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method ResumeJob not implemented")
+}
+func (UnimplementedLockServiceServer) DeclareJobs(context.Context, *DeclareJobsRequest) (*DeclareJobsResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method DeclareJobs not implemented")
 }
 func (UnimplementedLockServiceServer) OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method OpenSession not implemented")
@@ -920,6 +992,78 @@ func _LockService_ForgetRun_Handler(srv interface{}, ctx context.Context, dec fu
 	return interceptor(ctx, in, info, handler)
 }
 
+func _LockService_CancelRun_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CancelRunRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).CancelRun(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/CancelRun",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).CancelRun(ctx, req.(*CancelRunRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_PauseJob_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PauseJobRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).PauseJob(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/PauseJob",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).PauseJob(ctx, req.(*PauseJobRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_ResumeJob_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ResumeJobRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).ResumeJob(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/ResumeJob",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).ResumeJob(ctx, req.(*ResumeJobRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_DeclareJobs_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DeclareJobsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).DeclareJobs(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/DeclareJobs",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).DeclareJobs(ctx, req.(*DeclareJobsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _LockService_OpenSession_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(OpenSessionRequest)
 	if err := dec(in); err != nil {
@@ -1204,6 +1348,22 @@ var _LockService_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ForgetRun",
 			Handler:    _LockService_ForgetRun_Handler,
+		},
+		{
+			MethodName: "CancelRun",
+			Handler:    _LockService_CancelRun_Handler,
+		},
+		{
+			MethodName: "PauseJob",
+			Handler:    _LockService_PauseJob_Handler,
+		},
+		{
+			MethodName: "ResumeJob",
+			Handler:    _LockService_ResumeJob_Handler,
+		},
+		{
+			MethodName: "DeclareJobs",
+			Handler:    _LockService_DeclareJobs_Handler,
 		},
 		{
 			MethodName: "OpenSession",

@@ -15,7 +15,15 @@ require 'lockd_pb'
 module Lockd
   module V1
     module LockService
-      # Acquires, releases and inspects locks.
+      # Acquires, releases and inspects locks. Start with Lock, Renew and Unlock. A granted request is called a hold. Its
+      # fencing token identifies it, and is higher than that of any earlier hold. A hold with a time to live (TTL) has a
+      # lease, and expires unless that is renewed.
+      #
+      # Expected results, such as a lock that someone else holds, are outcomes with the gRPC status OK. An error has its
+      # reason in the `lockd-reason` trailer. If the cluster requires an access token, send it as the metadata
+      # `authorization: Bearer TOKEN`.
+      #
+      # Times are in milliseconds. The cluster clock, which responses give as `clock_ms`, is not Unix time.
       class Service
 
         include ::GRPC::GenericService
@@ -24,7 +32,8 @@ module Lockd
         self.unmarshal_class_method = :decode
         self.service_name = 'lockd.v1.LockService'
 
-        # Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`.
+        # Acquires a lock or a set of locks. If they are not free, the call waits for up to `wait_ms`. You hold them only if
+        # `acquired` is true. Most calls need only `name`, `ttl_ms` and `wait_ms`.
         rpc :Lock, ::Lockd::V1::LockRequest, ::Lockd::V1::LockResponse
         # Releases a hold. If there is no such hold, nothing changes. To take a lock from a holder that may still be working,
         # set `stop_ms`.
@@ -70,6 +79,18 @@ module Lockd
         # Removes a run record, so that its work can run again, or a scheduled job, so that it is not reported as overdue.
         # Requires the identity that made the last attempt, or the admin role for the name.
         rpc :ForgetRun, ::Lockd::V1::ForgetRunRequest, ::Lockd::V1::ForgetRunResponse
+        # Stops a run as a break does, and makes it final, so that nobody starts it again until it is forgotten. A success
+        # stays a success. Requires the admin role for the name.
+        rpc :CancelRun, ::Lockd::V1::CancelRunRequest, ::Lockd::V1::CancelRunResponse
+        # Keeps all hosts from starting a scheduled job for a while. A running attempt goes on, and the runs that are
+        # requested meanwhile are skipped. Only one with a period can run after the pause. Requires the admin role for
+        # the name.
+        rpc :PauseJob, ::Lockd::V1::PauseJobRequest, ::Lockd::V1::PauseJobResponse
+        # Ends the pause of a scheduled job early. Requires the admin role for the name.
+        rpc :ResumeJob, ::Lockd::V1::ResumeJobRequest, ::Lockd::V1::ResumeJobResponse
+        # Makes scheduled jobs known before they run, so that they are listed, can be paused and can become overdue. A job
+        # that exists gets the new schedule or allowance, if either has changed. It is safe to repeat this call.
+        rpc :DeclareJobs, ::Lockd::V1::DeclareJobsRequest, ::Lockd::V1::DeclareJobsResponse
         # Opens a session. A session is one lease that many holds and waiting requests share.
         rpc :OpenSession, ::Lockd::V1::OpenSessionRequest, ::Lockd::V1::OpenSessionResponse
         # Extends a session's lease to its full TTL.
@@ -84,7 +105,7 @@ module Lockd
         # briefly.
         rpc :History, ::Lockd::V1::HistoryRequest, ::Lockd::V1::HistoryResponse
         # Reports on contention during a period: which locks were waited for, who was in the way, and what went wrong. Like
-        # the next three calls, it is computed from the node's own history.
+        # Timeline, Blockers and Activity, it is computed from the node's own history.
         rpc :Report, ::Lockd::V1::ReportRequest, ::Lockd::V1::ReportResponse
         # Returns the holds and waits of a period as rows of bars, with one row for each lock or each owner.
         rpc :Timeline, ::Lockd::V1::TimelineRequest, ::Lockd::V1::TimelineResponse

@@ -48,8 +48,8 @@ module Lockd
       ATTEMPT.step(by: ATTEMPT) do |allowed|
         was_queued = false
         stream = connect(last)
-        patience = ((last - Lockd.now) / 2).clamp(MIN_PAUSE, allowed)
-        stream.await_ready(patience)
+        stream.await_ready(((last - Lockd.now) / 2).clamp(MIN_PAUSE, allowed))
+        patience = ((last - Lockd.now) / 2).clamp(MIN_PAUSE, [allowed, 3 * stream.round_trip].max)
         @has_connected = true
         return [nil, Lockd.now] unless cluster.empty? || stream.clusters.include?(cluster)
 

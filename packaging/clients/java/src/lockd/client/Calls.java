@@ -93,8 +93,9 @@ final class Calls {
             Stream current = null;
             try {
                 current = connect(end);
-                long patience = Clock.clamp((end - Clock.now()) / 2, MIN_PAUSE, allowed);
-                current.awaitReady(patience);
+                current.awaitReady(Clock.clamp((end - Clock.now()) / 2, MIN_PAUSE, allowed));
+                long longest = Math.max(allowed, 3 * current.roundTrip());
+                long patience = Clock.clamp((end - Clock.now()) / 2, MIN_PAUSE, longest);
                 hasConnected = true;
                 if (!current.serves(cluster)) {
                     return new Answer(Result.getDefaultInstance(), Clock.now(), current.cluster());

@@ -47,6 +47,9 @@ final class Failure extends Exception {
         if (result.hasStatus() && !Stream.isReady(result.getStatus())) {
             return new Failure("the node knows no leader", false);
         }
+        if (result.getStatus().getStalled()) {
+            return new Failure("the node has stalled", false);
+        }
         if (!result.hasError()) {
             return null;
         }

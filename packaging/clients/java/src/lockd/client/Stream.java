@@ -32,6 +32,8 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
 
     private static final int BATCH_BYTES = 12 * 1024; // Every node accepts messages of 16 KiB.
     private static final long CLOCK_FRESH = 60_000;
+    /** A silent node is pinged after this share of the time for which it may be silent. */
+    private static final double PING_AFTER = 0.6;
     /** Pending operations get this result when the stream ends. */
     private static final Result ENDED = Result.getDefaultInstance();
     private static final MethodDescriptor<StreamRequest, StreamResponse> METHOD = MethodDescriptor.newBuilder(
@@ -54,6 +56,9 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     private long lastId;
     private long clock = -1;
     private long clockRead;
+    private boolean isPinged = true;
+    private long pingSent = opened;
+    private volatile long roundTrip;
     private volatile long received; // the number of messages from the node
     private volatile long endedAt = -1;
     private volatile Failure cause;
@@ -82,6 +87,11 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     /** Returns when the stream ended, or -1 while it is open. */
     long endedAt() {
         return endedAt;
+    }
+
+    /** Returns how long the latest ping took, including the handshakes if it was the first. */
+    long roundTrip() {
+        return roundTrip;
     }
 
     /** Returns the cluster clock if the node has reported it recently, and otherwise -1. */
@@ -119,23 +129,34 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
     }
 
     /**
-     * Sends an operation and returns its result. The stream is ended if the node sends nothing at all for `patience`. A
-     * node that is merely slow has until `end`. If the request is queued, this runs `onQueued` and waits `wait` longer.
+     * Sends an operation and returns its result. The stream is ended if the node sends nothing at all for `patience`,
+     * despite a ping. A node that is merely slow has until `end`. If the request is queued, this runs `onQueued` and
+     * waits `wait` longer.
      */
     Result exchange(Operation.Builder operation, long patience, long end, long wait, Runnable onQueued) throws Failure {
         long before = received;
         BlockingQueue<Result> results = send(operation);
         try {
-            for (boolean isQueued = false; ; before = received) {
-                Result result = results.poll(isQueued ? wait + patience : patience, TimeUnit.MILLISECONDS);
+            long untilPing = (long) (PING_AFTER * patience);
+            long pause = untilPing;
+            for (boolean isQueued = false, hasPinged = false; ; ) {
+                Result result = results.poll(isQueued ? wait + patience : pause, TimeUnit.MILLISECONDS);
+                long after = received;
+                boolean isSilent = after == before;
+                before = after;
                 if (result == ENDED) {
                     throw new Failure(cause.getMessage(), true);
-                } else if (result == null && (isQueued || received == before)) {
+                } else if (result == null && (isQueued || isSilent && hasPinged)) {
                     end(new Failure("the node did not respond", false));
                 } else if (result == null) {
                     if (Clock.now() >= end) {
                         throw new Failure("the call timed out", true);
                     }
+                    if (isSilent) {
+                        ping();
+                    }
+                    hasPinged = isSilent;
+                    pause = isSilent ? patience - untilPing : Math.min(untilPing, end - Clock.now());
                 } else if (result.getLock().getOutcome() == Outcome.QUEUED) {
                     isQueued = true;
                     onQueued.run();
@@ -182,6 +203,8 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
                     end(failure);
                     return;
                 }
+                isPinged = false;
+                roundTrip = Clock.now() - pingSent;
             }
             if (isReady(result.getStatus())) {
                 node = result.getStatus();
@@ -218,11 +241,24 @@ final class Stream extends ClientCall.Listener<StreamResponse> {
         }
         BlockingQueue<Result> results = new LinkedBlockingQueue<>();
         pending.put(++lastId, results);
-        outbox.add(operation.setId(lastId).build());
+        enqueue(operation.setId(lastId).build());
+        return results;
+    }
+
+    /** Asks for the node's status, unless a ping is pending. The stream ends if the node cannot commit. */
+    private synchronized void ping() {
+        if (!isPinged && cause == null) {
+            isPinged = true;
+            pingSent = Clock.now();
+            enqueue(STATUS);
+        }
+    }
+
+    private void enqueue(Operation operation) {
+        outbox.add(operation);
         if (outbox.size() == 1) {
             writer.execute(this::write);
         }
-        return results;
     }
 
     /** Sends the operations in the outbox, several in each message. gRPC buffers them, so this does not block. */
