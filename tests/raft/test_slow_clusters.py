@@ -129,6 +129,11 @@ def test_follower_forwards_a_late_call_only_once():
     slow_down(cluster, "links", 1.0)
     cluster.do(range(10, 11), through=follower)
     sent = []
-    cluster.taps.append(lambda _source, _target, envelope: sent.append(envelope.content) or envelope.content)
+
+    def note(_source, _target, envelope):
+        sent.append(envelope.content)
+        return envelope.content
+
+    cluster.taps.append(note)
     cluster.do(range(11, 14), through=follower)
     assert sum(isinstance(content, Propose) for content in sent) == 3

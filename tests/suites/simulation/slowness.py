@@ -31,6 +31,8 @@ WITH_OTHER_FAULTS = 4
 
 TTL_S = TIMEOUT_S = 30
 STALL_S = 5.0
+BUSY_ROUNDS_MAX = 2.8
+"""A call to a busy follower takes two rounds, and the time by which that follower's syncs lag behind the quorum's."""
 IDLE_ROUNDS, IDLE_ENTRIES_MAX = 20, 6
 """In the time of this many rounds of replication, an idle cluster may append this many entries without commands."""
 
@@ -126,6 +128,8 @@ class ProgressSimulation(SlowSimulation):
             self._time_call(node)
         self._check_idle(leader)
         self._check_calls(leader)
+        if self._what == "disks":
+            self._check_busy(leader)
         if self._ending == "stall":
             self._stall_disks()
         if self._leader() is not leader or leader.replica.engine.term != term:
@@ -193,6 +197,24 @@ class ProgressSimulation(SlowSimulation):
             if copies > len(calls):
                 raise Violation(f"{len(calls)} calls are in the log {copies} times")
         self._run_command()
+
+    def _check_busy(self, leader: SimNode) -> None:
+        """Checks that a call through a follower waits for only one other entry while the disks are never free."""
+        until = self.world.now + 12 * self._round_s
+        calls = leader.replica.calls
+
+        def keep_busy() -> None:
+            if self.world.now < until:
+                calls.submit(Barrier(call=calls.new_call()), lambda _: None, None)
+                leader.process.loop.call_later(0.2, keep_busy)
+
+        leader.process.call(keep_busy)
+        for _ in range(3):
+            self._wait(self.rng.uniform(0.0, self._round_s))
+            _, took_s = self._time_call(self.rng.choice([node for node in self.nodes if node is not leader]))
+            if took_s > BUSY_ROUNDS_MAX * self._round_s:
+                raise Violation(f"a call to a busy follower takes {took_s:.1f} s under disks:{self._round_s}")
+        self._wait(max(0.0, until - self.world.now))
 
     def _stall_disks(self) -> None:
         """Makes all disks fast, and then stalls them once."""
