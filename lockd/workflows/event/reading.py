@@ -16,7 +16,8 @@ from lockd.workflows.databases.changes import Change
 from lockd.workflows.event.corrections import Correction, consequence, correction_since, failure, too_old, warning
 from lockd.workflows.event.lookups import Process
 from lockd.workflows.event.memory import EventMemory, Version
-from lockd.workflows.event.values import OVERLAPPED, database_of
+from lockd.workflows.event.overlaps import note_correction
+from lockd.workflows.event.values import database_of
 from lockd.workflows.jobs.worker import job_lock_prefix
 from lockd.workflows.steps import Failed, Run, duration
 from lockd_client import LockdClient, LockdError, PermissionDenied, Unavailable
@@ -80,7 +81,7 @@ class Reading:
                 found, handover = self._snapshot()
                 if not handover and not has_begun():
                     self._remember(found)
-            elif correction and self._note(correction, found):
+            elif correction and note_correction(self._run, correction, found):
                 self._run.report(warning(correction, self._process.name), "WARN")
         self._last_watched = time.monotonic()
 
@@ -97,7 +98,7 @@ class Reading:
             self._run.pause(OUTCOME_POLL_S)
             found = [each for each in self._patiently(self._changes) if each.name in begun]
         if correction:
-            self._note(correction, found)
+            note_correction(self._run, correction, found)
         return failure(correction, self._process.name, self._run.spec["job"]) if correction else ""
 
     def harm_so_far(self) -> str:
@@ -105,20 +106,9 @@ class Reading:
         with suppress(LockdError):
             found = self._changes()
             if correction := self._judge(found):
-                self._note(correction, found)
+                note_correction(self._run, correction, found)
         correction = self._memory.correction
         return consequence(correction, self._process.name) if correction else ""
-
-    def _note(self, correction: Correction, found: list[Change]) -> bool:
-        """Stores a correction and all handovers that have overlapped the run. Returns whether the correction is new."""
-        version, is_new = self._memory.version, correction != self._memory.correction
-        new = changes.since(found, version["change"]) if version else []
-        handovers = list(dict.fromkeys([*self._memory.overlappers(), *(each.handover for each in new)]))
-        if handovers != list(self._memory.overlapped_by):
-            self._run.add_label(OVERLAPPED, "yes")
-            self._memory.overlapped_by = handovers
-        self._memory.correction = correction
-        return is_new
 
     def _remember(self, found: list[Change]) -> None:
         self._memory.version = Version(change=found[-1].name if found else "", since=time.time())
