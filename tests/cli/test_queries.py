@@ -256,7 +256,7 @@ def test_status_shows_a_row_for_each_node(node: FakeNode) -> None:
         " ".join(rows[0]) == "NODE ADDRESS ROLE LEADER TERM APPLIED CLOCK LOCKS WAITERS SESSIONS LINK MACHINE VERSION"
     )
     assert [rows[1].pop(), rows[2].pop()] == ["0.1.0", "0.1.0"]
-    assert [rows[1].pop(), rows[2].pop()] == ["13", "13"]
+    assert [rows[1].pop(), rows[2].pop()] == ["14", "14"]
     assert rows[1] == ["1", node.endpoint, "leader", "1", "3", "17", "16m40s", "0", "0", "0", "down", "to", "3"]
     assert rows[2] == ["2", second.endpoint, "follower", "1", "3", "17", "16m40s", "0", "0", "0", "-"]
     assert rows[3][:4] == ["?", NOWHERE, "no", "answer"]
