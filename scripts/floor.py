@@ -8,7 +8,7 @@ OLDEST_PYTHON = "3.14"
 EXTRAS = ("celery", "distributed-lock", "django", "fence", "grpc", "redis", "testing", "tooz")
 TOOLS = (
     *("anyio", "apscheduler<4", "eventlet", "fastapi", "fixtures", "gevent", "gunicorn", "httpx", "hypothesis"),
-    *("psutil", "psycopg[binary]", "pymysql", "pytest-timeout", "pytest-xdist", "testtools", "uvicorn-worker"),
+    *("psutil", "psycopg[binary]", "pymysql", "pytest-timeout", "testtools", "uvicorn-worker"),
 )
 """What the tests need besides. These have their current versions, as do lockd's own dependencies."""
 
