@@ -47,9 +47,10 @@ def test_release_returns_before_the_node_responds(node, client):
 
 
 async def test_block_with_the_option_ends_before_the_node_responds(node, async_client):
-    async with async_client.lock("a", wait_for_release=False) as lock:
-        pass
-    assert (lock.owned, node.calls(lockd_pb2.UnlockRequest)) == (False, [])
+    with poller.current().turn:  # Otherwise the client's thread sends the release if this one stalls.
+        async with async_client.lock("a", wait_for_release=False) as lock:
+            pass
+        assert (lock.owned, node.calls(lockd_pb2.UnlockRequest)) == (False, [])
     assert not await async_client.is_locked("a")
 
 
