@@ -17,6 +17,7 @@ class Leader:
     """Stands in for the replica of node 1. `lags` has the connected peers, and `successor` leads after a transfer."""
 
     me, others = 1, frozenset({2, 3})
+    round_s = 0.0
 
     def __init__(self, lags, successor=1):
         self.log = Mock(last=1000)
@@ -67,6 +68,13 @@ async def test_leadership_transfer_that_times_out_is_cancelled_and_logged_as_not
         await request(leader, 2)
     assert leader.transferees == [{2}, set()]
     assert [line["outcome"] for line in log if line["event"] == "leadership transferred"] == ["not done"]
+
+
+async def test_leadership_transfer_in_a_slow_cluster_gets_more_time():
+    leader = Leader({2: 0})
+    leader.round_s = TIMEOUT_S
+    asyncio.get_running_loop().call_later(0.05, vars(leader).update, {"leader": 2, "is_leader": False})
+    assert (await request(leader, 2)).leader_id == 2
 
 
 async def test_leadership_transfer_is_aborted_when_its_rpc_is_cancelled(monkeypatch):
