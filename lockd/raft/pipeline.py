@@ -19,6 +19,9 @@ ROUND_GAPS_MIN = 1.5
 
 ROUNDS_KEPT, SYNCS_KEPT = 64, 5
 
+ROUNDS_KEPT_S = 3.0
+"""A round is also forgotten after this time, so that entries soon overlap if the rounds suddenly become long."""
+
 BARRIER_COMMANDS = frozenset({ChangeMember, RevokeCredential})
 """The commands that change what a leader may append next, or who has to acknowledge it."""
 
@@ -44,6 +47,7 @@ class Pipeline:
         self.entries: deque[InFlight] = deque()
         self._rounds_s: deque[float] = deque(maxlen=ROUNDS_KEPT)
         """The times from appending to applying of the latest entries."""
+        self._rounds_ended_at: deque[float] = deque(maxlen=ROUNDS_KEPT)
         self.round_s = 0.0
         """The shorter of the last two rounds, so that a single stall does not count."""
         self._syncs_s: deque[float] = deque([0.0], maxlen=SYNCS_KEPT)
@@ -57,6 +61,11 @@ class Pipeline:
         """Records how long one of this node's syncs took."""
         self._syncs_s.append(took_s)
 
+    @property
+    def sync_s(self) -> float:
+        """The usual duration of this node's latest syncs."""
+        return median_low(self._syncs_s)
+
     def finish(self, index: int, data: bytes, now: float) -> Entry | None:
         """Removes the entry that is about to be applied. Returns it decoded, or None if another leader appended it."""
         if not self.entries or self.entries[0].log_index != index:
@@ -65,6 +74,9 @@ class Pipeline:
         rounds_s, took_s = self._rounds_s, now - oldest.appended_at
         self.round_s = rounds_s[-1] if rounds_s and rounds_s[-1] < took_s else took_s
         rounds_s.append(took_s)
+        self._rounds_ended_at.append(now)
+        while now - self._rounds_ended_at[0] > ROUNDS_KEPT_S:
+            del rounds_s[0], self._rounds_ended_at[0]
         return oldest.entry if oldest.data == data else None
 
     @property
@@ -87,5 +99,5 @@ class Pipeline:
         The shortest recent round is used, because load lengthens some rounds, whereas distance lengthens all.
         """
         round_s = min(self._rounds_s, default=0.0)
-        gap_s = max(round_s / IN_FLIGHT_MAX, GAP_MIN_S, GAP_SYNCS * median_low(self._syncs_s))
+        gap_s = max(round_s / IN_FLIGHT_MAX, GAP_MIN_S, GAP_SYNCS * self.sync_s)
         return gap_s if round_s >= ROUND_GAPS_MIN * gap_s else math.inf

@@ -73,7 +73,7 @@ async def test_leadership_transfer_that_times_out_is_cancelled_and_logged_as_not
 async def test_leadership_transfer_in_a_slow_cluster_gets_more_time():
     leader = Leader({2: 0})
     leader.round_s = TIMEOUT_S
-    asyncio.get_running_loop().call_later(0.05, vars(leader).update, {"leader": 2, "is_leader": False})
+    asyncio.get_running_loop().call_later(0.05, vars(leader).update, {"_successor": 2, "is_leader": False})
     assert (await request(leader, 2)).leader_id == 2
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 from unittest.mock import patch
 
-from lockd.raft import leader_term, pending_calls, write_pace
+from lockd.raft import leader, leader_term, pending_calls, pipeline, write_pace
 from lockd.raft.engine.adapter import Engine
 from lockd.raft.engine.messages import PreVoteGrant
 from lockd.raft.engine.prevote import PreVote
@@ -43,5 +43,7 @@ SLOWNESS: Mutants = {
     "slow-voter-is-impatient": (_replacing(Engine, "wait_for_peers", _ignore), 5),
     "late-pre-vote-ignored": (_replacing(PreVote, "note_grant", _note_current_grant), 3),
     "clock-entries-never-rest": (_replacing(leader_term, "IDLE_ROUNDS", 0), 3),
+    "fast-rounds-remembered": (_replacing(pipeline, "ROUNDS_KEPT_S", math.inf), 3),
+    "slow-entries-stay-small": (_replacing(leader, "SLOW_DISK_BATCHES", 1), 3),
     "late-call-resent": (_replacing(pending_calls, "RESEND_ANSWERS", 0), 3),
 }

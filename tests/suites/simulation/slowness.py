@@ -31,6 +31,7 @@ WITH_OTHER_FAULTS = 4
 
 TTL_S = TIMEOUT_S = 30
 STALL_S = 5.0
+BURST_CALLS, BURST_ROUNDS_MAX = 120, 5
 BUSY_ROUNDS_MAX = 2.8
 """A call to a busy follower takes two rounds, and the time by which that follower's syncs lag behind the quorum's."""
 IDLE_ROUNDS, IDLE_ENTRIES_MAX = 20, 6
@@ -128,6 +129,7 @@ class ProgressSimulation(SlowSimulation):
             self._time_call(node)
         self._check_idle(leader)
         self._check_calls(leader)
+        self._check_burst()
         if self._what == "disks":
             self._check_busy(leader)
         if self._ending == "stall":
@@ -197,6 +199,16 @@ class ProgressSimulation(SlowSimulation):
             if copies > len(calls):
                 raise Violation(f"{len(calls)} calls are in the log {copies} times")
         self._run_command()
+
+    def _check_burst(self) -> None:
+        """Checks that many calls through every node share a few rounds of replication."""
+        results: list[object] = []
+        for node in self.nodes:
+            calls = node.replica.calls
+            for _ in range(BURST_CALLS):
+                node.process.call(calls.submit, Barrier(call=calls.new_call()), results.append, None)
+        limit_s = BURST_ROUNDS_MAX * self._round_s
+        self._time(lambda: len(results) == BURST_CALLS * len(self.nodes), limit_s, "a burst of calls is not answered")
 
     def _check_busy(self, leader: SimNode) -> None:
         """Checks that a call through a follower waits for only one other entry while the disks are never free."""
