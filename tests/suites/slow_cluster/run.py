@@ -66,9 +66,9 @@ def _run_trial(case: Case, service: str, parent: Path, seconds: float) -> Result
     """Returns the result of one service in one case, or None if the trial could not be completed."""
     folder = parent / f"{case.name}-{service}".replace(":", "-")
     done = run_isolated(f"{__package__}.trial", [case.name, service, str(folder), str(seconds)], capture=True)
+    log = folder.with_name(f"{folder.name}.stderr")
+    log.write_text(done.stderr)  # It also has the reason for each lock that an idle holder has lost.
     if done.returncode:
-        log = folder.with_name(f"{folder.name}.stderr")
-        log.write_text(done.stderr)
         click.echo(f"{case.name} on {service} did not finish, and {log} says why")
         return None
     click.echo(f"{case.name} on {service} has finished")
