@@ -448,9 +448,11 @@ def _is_repetition(remote: ehive.JobState) -> bool:
 
 
 def _has_redone(newer: Job | None, job: Job) -> bool:
-    """Returns whether a newer job has succeeded on the same database. A genome may have several."""
+    """Returns whether a newer job has succeeded on the same database since this one last ended."""
     database = job.labels.get("database")
-    return bool(newer and database and newer.labels.get("database") == database and state_of(newer) is State.COMPLETE)
+    if not (newer and newer.ended and job.ended and database):
+        return False
+    return newer.labels.get("database") == database and state_of(newer) is State.COMPLETE and newer.ended >= job.ended
 
 
 def _has_failed(job: Job) -> bool:

@@ -237,6 +237,14 @@ def test_failed_job_advises_a_retry_until_a_newer_one_has_succeeded_on_its_datab
     assert (f"The newer job {newer.id} has since succeeded" in site.now(job).message) is is_rebuilt
 
 
+def test_job_whose_retry_has_overwritten_a_newer_ones_output_advises_another_retry(site):
+    job = site.dump(lambda: site.hand_over(4))
+    site.dump(job=submit(site.events, "listed", database_uri=site.target.uri))
+    job = site.dump(lambda: site.hand_over(5), job=site.events.retry(job.process, job.id, out_of_order=True))
+    assert job.state is State.FAILED
+    assert "lockd event retry" in site.now(job).message
+
+
 @pytest.mark.parametrize("repetitions", [0, 1, 4])
 def test_command_that_0_20_has_left_in_any_of_its_five_runs_ends_with_one_more(site, jobs, repetitions):
     (change,) = changes.changes_of(site.events.lockd, site.target)
