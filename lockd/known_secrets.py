@@ -20,7 +20,7 @@ KEY_MIN: Final = 16
 _PASSWORD = re.compile(r"(?:password|passwd|_pwd|_pw|(?:^|_|db)pass|^lockd_token)\d*$", re.IGNORECASE)
 _TOKEN = re.compile(r"(?:token|secret|api_?key|credential|password|passphrase)s?(?![a-z])", re.IGNORECASE)
 _KEY = re.compile(r"keys?(?![a-z])", re.IGNORECASE)
-_LOCATION = re.compile(r"_(?:file|path|dir)$", re.IGNORECASE)
+_LOCATION = re.compile(r"_(?:file|path|dir|directory|name)$", re.IGNORECASE)
 _FIELD_NAME = rf"""(?i:{KEYWORD}|-pass)(?=["']?[ ]?[:=])"""
 
 

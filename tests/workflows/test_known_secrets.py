@@ -48,6 +48,8 @@ def test_token_or_key_is_masked_but_is_no_password(name, value):
         ("TOKENIZERS_PARALLELISM", "false"),
         ("TOKENIZER", "bert-base-uncased"),
         ("KEYCLOAK_URL", "https://login.example.org"),
+        ("SECRET_NAME", "homo_sapiens"),
+        ("CREDENTIALS_DIRECTORY", "/run/credentials/lockd"),
         ("SSH_KEY_FILE", "/home/ada/.ssh/id_ed25519"),
         ("SECRETS_DIR", "/run/secrets"),
         ("PWD", "/srv/dumps"),
