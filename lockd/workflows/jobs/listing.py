@@ -28,6 +28,7 @@ class Containing(NamedTuple):
     """Matches the labels that contain a text. That reads the label's index for all jobs.
 
     Case is ignored, and so is the punctuation between words. A genus may be abbreviated, as in `M. musculus`.
+    An underscore at either end still has to be there, so that `core_11_` does not find release 110.
     """
 
     text: str
@@ -38,7 +39,8 @@ class Containing(NamedTuple):
         if abbreviated := re.fullmatch(r"([A-Za-z])\.[ _]?([A-Za-z]{2}.*)", text):
             text, start = abbreviated[2], f"^{abbreviated[1]}.*{_SEPARATOR}"
         words = [re.escape(key(word)) for word in re.split(_SEPARATOR, text) if word]
-        return start + _SEPARATOR.join(words) or "."
+        before, after = (_SEPARATOR if edge == "_" else "" for edge in (text[:1], text[-1:]))
+        return start + (before + _SEPARATOR.join(words) + after if words else before or ".")
 
     def matches(self, label: str) -> bool:
         return re.search(self.pattern().lower(), label.lower()) is not None

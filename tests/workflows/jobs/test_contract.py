@@ -216,6 +216,7 @@ def test_label_is_found_whatever_the_punctuation_between_its_words(jobs: Jobs) -
     for name in names:
         jobs.submit(KIND, Submission({}, labels={"genome": name}))
     searches = dict.fromkeys((*strain, "E. coli (str. K-12)"), strain)
+    searches |= {"_k_": strain, "_col_": set(), "_coli_str_b": {"escherichia_coli_str_b"}, "___": set(names[:3])}
     for text, expected in (searches | {"+b[1": {"a+b[1]"}, "\\": set(), ".": set(names)}).items():
         search = listing.Containing(text)
         assert {job.labels["genome"] for job in jobs.list(kind=KIND, labels={"genome": search}).jobs} == expected

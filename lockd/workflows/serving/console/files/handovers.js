@@ -16,7 +16,10 @@ let overlaps = {}; // The number of event jobs that each handover has overlapped
 const page = (token) => `handover?${new URLSearchParams({ token })}`;
 
 /** Reduces a file's name or a URI to the database's name. A species' name keeps its punctuation: "E. coli str. B/r". */
-const namePart = (text) => text.replace(/^\S*\/(.*\/)?|(?<=_\w+)[.?][^/]*$/g, "") || text;
+function namePart(text) {
+  const file = /([^/]+)\.(db|sqlite3?)$/i.exec(text);
+  return file ? file[1] : text.replace(/^\S*\/(.*\/)?|(?<=_\w+)[.?][^/]*$/g, "") || text;
+}
 
 async function load({ state, database, ...filters }, after) {
   const query = { ...filters, databaseContains: namePart(database), states: state, pageSize: ROWS, pageToken: after };
