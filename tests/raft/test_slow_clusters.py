@@ -6,7 +6,7 @@ from lockd.machine.outcomes import Granted
 from lockd.raft.engine.messages import AppendResponse
 from lockd.raft.peer_messages import Propose
 from lockd.raft.settings import Timing
-from lockd.raft.write_pace import WRITES_KEPT, WritePace
+from lockd.raft.write_pace import SLOW_WRITE_MAX_S, WRITES_KEPT, WritePace
 from tests.raft.cluster import HOP_S, Cluster
 from tests.raft.rig import ManualClock, Ours, acknowledgement, append
 from tests.raft.safeguards import started
@@ -69,6 +69,42 @@ def test_disk_counts_as_slow_from_one_slow_write_until_many_quick_ones():
         assert pace.patience_s == 2.0
         pace.note_write(0.001)
     assert pace.patience_s == 0
+
+
+def test_write_that_hung_excuses_only_a_few_seconds():
+    pace = WritePace(Timing())
+    pace.note_write(600.0)
+    assert pace.last_s == SLOW_WRITE_MAX_S
+    assert pace.patience_s == 2 * SLOW_WRITE_MAX_S
+
+
+@pytest.mark.slow
+def test_node_votes_soon_after_its_disk_has_hung_for_long():
+    cluster = started()
+    dead, (hung, _) = cluster.leader, cluster.followers
+    hung.disk.held = True
+    cluster.do(range(10, 11))
+    dead.kill()
+    cluster.run(60.0)
+    hung.disk.held = False
+    cluster.until(lambda: any(member.replica.reaches_leader for member in cluster.alive), within=10.0)
+
+
+@pytest.mark.slow
+def test_call_that_a_reconnection_has_lost_is_resent_promptly_after_a_slow_answer():
+    cluster = started()
+    leader, follower = cluster.leader, cluster.followers[0]
+    slow_down(cluster, "links", 0.8)
+    cluster.do(range(10, 11), through=follower)
+    slow_down(cluster, "links", 2 * HOP_S)
+    cluster.run(5.0)
+    cluster.cut = {(follower.id, leader.id)}
+    asked = cluster.acquire(11, follower)
+    cluster.run(0.05)
+    cluster.heal()
+    follower.process.call(follower.replica.link_up, leader.id)
+    cluster.run(1.5)
+    assert isinstance(asked.outcome, Granted)
 
 
 @pytest.mark.slow
