@@ -101,7 +101,9 @@ class ModelRuns(ModelQuotas):
             begun = replace(self.jobs[name], next=due, expected=expected, is_retrying=is_retrying, declared="")
             if self.is_v14 and (job is None or job.declared):
                 from_start = replace(begun, expected=t.Due(self.now, self.wall_ms, expected.allowance_ms))
-                begun = min([from_start, begun] if job else [from_start], key=self.overdue_at)
+                # The two are compared before the job has the new attempt, whose period would shorten a pause's excuse.
+                overdue = [self.overdue_at(replace(each, last=job.last)) for each in (begun, from_start) if job]
+                begun = begun if overdue and overdue[0] < overdue[1] else from_start
             self.jobs[name] = begun
         if waiter.schedule and self.scalars.version >= 13:
             self.jobs[name] = replace(self.jobs[name], gap_ms=schedule.due_in_ms)
