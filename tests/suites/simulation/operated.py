@@ -111,7 +111,8 @@ class OperatedSimulation(Simulation):
 
         number = len(self.referee.rosters), self.world.now
         self.unanswered.add(number)
-        self.world.later(2 * ASK_FOR_S, self.unanswered.discard, number)
+        paused_s = max(0.0, leader.process.paused_until - self.world.now)
+        self.world.later(paused_s + 2 * ASK_FOR_S, self.unanswered.discard, number)
         leader.process.call(lambda: leader.process.start(ask()))
 
     def _begin_service(self, node: SimNode) -> None:
@@ -156,7 +157,8 @@ class OperatedSimulation(Simulation):
             id in by_id and by_id[id].has_joined and (not self.roster.is_replicated or disk_of(by_id[id]) == disk)
             for id, disk in voters.items()
         )
-        return has_all and len(voters) >= 3 and self._has_settled() and not any(map(self._is_changing, self.nodes))
+        may_change = any(self._is_changing(node) or _has_queued_change(node) for node in self.nodes)
+        return has_all and len(voters) >= 3 and self._has_settled() and not may_change
 
     def _has_settled(self) -> bool:
         """Returns whether all voters know of the last change. Until then the previous members may be needed."""
@@ -268,3 +270,9 @@ class OperatedSimulation(Simulation):
         if dead := [node.id for node in self.nodes if not node.process.alive]:
             raise Violation(f"members {dead} have stopped")
         super()._stop_time()
+
+
+def _has_queued_change(node: SimNode) -> bool:
+    """Returns whether a leader may still append a change of the members, whose caller may have given up."""
+    queues = node.replica.leadership.queue.queues.values() if node.process.alive else ()
+    return any(type(command) is ChangeMember for queue in queues for each in queue for command in each.commands)
