@@ -31,7 +31,8 @@ WITH_OTHER_FAULTS = 4
 
 TTL_S = TIMEOUT_S = 30
 STALL_S = 5.0
-BURST_CALLS, BURST_ROUNDS_MAX = 120, 5
+BURST_CALLS, BURST_ROUNDS_MAX = 360, 5
+"""The calls of a burst count as those of one caller, who gets only a share of each entry."""
 BUSY_ROUNDS_MAX = 2.8
 """A call to a busy follower takes two rounds, and the time by which that follower's syncs lag behind the quorum's."""
 IDLE_ROUNDS, IDLE_ENTRIES_MAX = 20, 6
@@ -205,10 +206,10 @@ class ProgressSimulation(SlowSimulation):
         results: list[object] = []
         for node in self.nodes:
             calls = node.replica.calls
-            for _ in range(BURST_CALLS):
+            for _ in range(BURST_CALLS // len(self.nodes)):
                 node.process.call(calls.submit, Barrier(call=calls.new_call()), results.append, None)
         limit_s = BURST_ROUNDS_MAX * self._round_s
-        self._time(lambda: len(results) == BURST_CALLS * len(self.nodes), limit_s, "a burst of calls is not answered")
+        self._time(lambda: len(results) == BURST_CALLS, limit_s, "a burst of calls is not answered")
 
     def _check_busy(self, leader: SimNode) -> None:
         """Checks that a call through a follower waits for only one other entry while the disks are never free."""
