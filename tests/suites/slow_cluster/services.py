@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from typing import Protocol
 
@@ -12,12 +12,16 @@ from bench.etcd import Etcd
 from bench.farm import Condition, etcd_holder, lockd_holder
 from tests.suites.faults.cluster import plain_cluster
 from tests.suites.faults.network import Network
+from tests.suites.slow_cluster.cases import Case, Slow
 from tests.support.cluster import Cluster
 from tests.support.eventually import TIMEOUT_S, eventually
 
 TTL_S = 30
 CALL_S = 30
 """The time limit of a whole command. Within it, each call of `lockd run` has its default timeout."""
+
+DEFAULT_TIMEOUT_SYNC_S = 2
+"""The manual promises no more with the default timeout. With slower syncs, a call may take CALL_S, as in etcdctl."""
 
 
 class Service(Protocol):
@@ -40,14 +44,16 @@ class Service(Protocol):
 
 
 class LockdService:
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster, case: Case) -> None:
         self._cluster = cluster
+        needs_timeout = case.slow is Slow.DISKS and case.seconds > DEFAULT_TIMEOUT_SYNC_S
+        self._options = [f"--ttl={TTL_S}s", *([f"--timeout={CALL_S}s"] if needs_timeout else [])]
         self.endpoints = cluster.endpoints()
         (self.environment,) = cluster.client_environments(1)
         self.holder: Callable[[Sequence[str], int, int], Awaitable[Condition]] = lockd_holder
 
     def locked(self, name: str, *command: str) -> list[str]:
-        return [sys.executable, "-m", "lockd", "run", name, f"--ttl={TTL_S}s", "--", *command]
+        return [sys.executable, "-m", "lockd", "run", name, *self._options, "--", *command]
 
     def is_held(self, name: str) -> bool:
         with self._cluster.client(timeout=TIMEOUT_S) as client:
@@ -88,17 +94,20 @@ class EtcdService:
 
 
 @contextmanager
-def running_lockd(folder: Path, network: Network) -> Iterator[Service]:
+def running_lockd(folder: Path, network: Network, case: Case) -> Iterator[Service]:
     with plain_cluster(folder, network) as cluster:
         cluster.start()
         cluster.wait_until_healthy()
-        yield LockdService(cluster)
+        yield LockdService(cluster, case)
 
 
 @contextmanager
-def running_etcd(folder: Path, network: Network) -> Iterator[Service]:
+def running_etcd(folder: Path, network: Network, _case: Case) -> Iterator[Service]:
     with Etcd(folder, hosts=network.nodes.values()) as etcd:
         yield EtcdService(etcd)
 
 
-SERVICES = {"lockd": running_lockd, "etcd": running_etcd}
+SERVICES: dict[str, Callable[[Path, Network, Case], AbstractContextManager[Service]]] = {
+    "lockd": running_lockd,
+    "etcd": running_etcd,
+}

@@ -171,7 +171,7 @@ def main() -> None:
     name, service_name, folder, seconds = sys.argv[1:]
     case = CASES[name]
     network = Network(nodes=case.nodes, clients=0)
-    with SERVICES[service_name](Path(folder), network) as service:
+    with SERVICES[service_name](Path(folder), network, case) as service:
         result = Trial(case, service, network, Path(folder)).run(float(seconds))
     sys.stdout.buffer.write(msgspec.json.encode(result))
 
