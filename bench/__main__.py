@@ -8,7 +8,7 @@ BENCHMARKS = {
     "compare": "Throughput and failover beside etcd, ZooKeeper and Redis. Rewrites the manual. About 16 minutes.",
     "deployments": "Latency beside etcd, with simulated zones, regions and slow disks. About 5 minutes.",
     "regressions": "Throughput and failover beside an earlier commit. About 5 minutes.",
-    "failovers": "Four kinds of failover, and the expiry of 100,000 leases, beside an earlier commit. About 10 minutes.",
+    "failovers": "Four kinds of failover, and expiring 100,000 leases, beside an earlier commit. About 15 minutes.",
     "busy-threads": "What the renewal process costs programs that take locks or compute. About 5 minutes.",
     "frozen-leader": "How long the client of each language takes to get past a frozen leader. About 3 minutes.",
     "budget": "The Python calls, log entries, syncs and messages of one lock and release.",
