@@ -30,8 +30,10 @@ from lockd.machine.commands import Role
 from lockd.machine.constants import (
     DAY_MS,
     DECLARATIONS_MAX,
+    HOST_BYTES_MAX,
     LOCK_DELAY_MAX_MS,
     NAMES_PER_REQUEST_MAX,
+    OUTPUT_BYTES_MAX,
     RUN_KEEP_MAX_MS,
     RUN_KEY_BYTES_MAX,
     SCHEDULE_BYTES_MAX,
@@ -42,6 +44,7 @@ from lockd.machine.runs import can_forget
 from lockd.machine.state import State
 from lockd.machine.tables import REMOVED
 from lockd.machine.validation import is_period
+from lockd.machine.versions import OUTPUTS
 from lockd.machine.wants import TREE_MODES
 
 AGENT_BYTES_MAX = 128
@@ -216,6 +219,17 @@ def check_declare_jobs(command: c.DeclareJobs, limits: Limits) -> None:
             check_at_most(f"{at}{field}", getattr(job, field), RUN_KEEP_MAX_MS)
 
 
+def check_keep_output(command: c.KeepOutput, limits: Limits) -> None:
+    check_name(command.name, limits)
+    for field in ("key", "attempt", "host"):
+        if not getattr(command, field):
+            raise invalid(field, "is missing")
+    check_text("key", command.key, RUN_KEY_BYTES_MAX)
+    check_text("host", command.host, HOST_BYTES_MAX)
+    if (size := len(command.text.encode())) > OUTPUT_BYTES_MAX:
+        raise invalid("text", f"has {size} bytes; the limit is {OUTPUT_BYTES_MAX}")
+
+
 def check_cancel_run(command: c.CancelRun, limits: Limits) -> None:
     if not command.key:
         raise invalid("key", "is empty; ListRuns shows the keys of a lock's runs")
@@ -295,7 +309,7 @@ def check_session(command: c.KeepAlive | c.CloseSession, _limits: Limits) -> Non
         raise invalid("session_id", "is missing; use the ID that OpenSession returned")
 
 
-def check_is_locked(command: c.IsLocked, limits: Limits) -> None:
+def check_named(command: c.IsLocked | c.GetOutput, limits: Limits) -> None:
     check_name(command.name, limits)
 
 
@@ -619,7 +633,7 @@ RULES: Mapping[type, Rule] = {
     c.OpenSession: Rule(check=check_open_session, role=Role.LOCK, is_recorded=True),
     c.KeepAlive: Rule(check=check_session, role=Role.LOCK, has_priority=True),
     c.CloseSession: Rule(check=check_session, role=Role.LOCK, has_priority=True),
-    c.IsLocked: _READING(check=check_is_locked, names=_named),
+    c.IsLocked: _READING(check=check_named, names=_named),
     c.Get: _READING(check=check_get, names=_named),
     c.ListHolds: _READING(check=check_list, names=_listed),
     c.CheckToken: _READING(check=check_token_of_name, names=_named),
@@ -639,6 +653,8 @@ RULES: Mapping[type, Rule] = {
     c.DeclareJobs: Rule(
         check=check_declare_jobs, role=Role.LOCK, names=lambda command, _state: [job.name for job in command.jobs]
     ),
+    c.KeepOutput: Rule(check=check_keep_output, role=Role.LOCK, names=_named, version=OUTPUTS),
+    c.GetOutput: Rule(check=check_named, role=Role.LOCK, names=_named, is_read_only=True, version=OUTPUTS),
     c.Register: Rule(check=check_register, role=Role.LOCK, names=_of_entry),
     c.Unregister: Rule(check=check_unregister, role=Role.LOCK, names=_to_unregister),
     c.ListRegistered: _READING(check=check_list_registered, names=_of_entry),

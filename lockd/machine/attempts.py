@@ -148,7 +148,7 @@ def begin(state: State, hold: Hold, schedule: Schedule | None, since_ms: int, un
         next_due_unix_ms=schedule.due_unix_ms if schedule and state.scalars.version >= OVERLAPS else 0,
         max_attempts=hold.once.max_attempts if state.scalars.version >= INTERVENTIONS else 0,
     )
-    undo = Undo(before if before.attempts else None, state.jobs.get(name) if run.is_periodic else None)
+    undo = Undo(before if before.attempts else None, jobs.for_undo(state, name) if run.is_periodic else None)
     state.put_run(run)
     if run.is_periodic:
         jobs.begin(state, run, schedule, since_ms)
@@ -198,6 +198,8 @@ def end(state: State, hold: Hold, kind: EventKind, successor: Hold | None, unix_
         if state.scalars.version >= FAILURES and not (run.succeeded or run.failure):
             run = replace(run, failure=_FAILURES.get(kind))
     state.put_run(run)
-    if run.is_periodic:
+    if run.is_periodic and (successor or run.succeeded):
         jobs.update(state, run)
+    elif run.is_periodic:
+        jobs.fail(state, run)
     return run.succeeded

@@ -65,6 +65,8 @@ def _forget_prefix(txn: Transaction, command: ForgetRun) -> Outcome:
 
 def _remove(txn: Transaction, command: ForgetRun, run: Run) -> None:
     attempts.remove(txn.state, (run.name, run.key))
+    if run.is_periodic:
+        jobs.note_lost_records(txn.state, run.name, run.ended_unix_ms)
     if _is_guarded(txn.state, run):
         txn.emit_intervention(EventKind.UNCANCELLED, run.name, command, run_key=run.key)
     txn.skip_waiters(run.name)

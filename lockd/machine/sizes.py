@@ -46,7 +46,7 @@ _HELD, _WAITED_FOR, _NAMED = 480, 900, 80
 
 _AGENT, _PAIR, _LINK, _RANGE = 500, 180, 300, 160
 _SEMAPHORE, _SLOT, _ASKED, _STOP, _TOKEN = 1_300, 40, 250, 600, 40
-_ONCE, _RUN, _RUN_INDEXES, _JOB, _INTERVENTION = 400, 500, 450, 900, 500
+_ONCE, _RUN, _RUN_INDEXES, _JOB, _INTERVENTION, _OUTPUT = 400, 500, 450, 900, 500, 400
 
 
 def of_hold(hold: Hold) -> int:
@@ -110,8 +110,9 @@ def of_run(run: Run) -> int:
 
 
 def of_job(job: Job) -> int:
-    runs = _of_run_row(job.last) + _of_run_row(job.success)
-    return _JOB + runs + _of_intervention(job.pause) + _string_bytes((job.declared,))
+    runs = _of_run_row(job.last) + _of_run_row(job.success) + _of_run_row(job.failure)
+    size = _JOB + runs + _of_intervention(job.pause) + _string_bytes((job.declared,)) + len(job.durations_ms) * _TOKEN
+    return size + _OUTPUT + _string_bytes((job.output.key, job.output.host, job.output.text)) if job.output else size
 
 
 def _of_run_row(run: Run | None) -> int:

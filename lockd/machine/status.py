@@ -37,6 +37,9 @@ class JobStatus(Struct, frozen=True, gc=False, kw_only=True):
 
     state: JobState
     is_paused: bool
+    overdue_ms: int
+    overdue_unix_ms: int
+    """When the job became overdue or will do so, on the cluster clock and on a wall clock."""
     overdue_by_ms: int
     """How long the job has been overdue, or 0."""
     has_failed: bool
@@ -57,8 +60,14 @@ def run_state(run: Run) -> RunState:
 
 
 def job_status(job: Job, overdue_ms: int, clock_ms: int) -> JobStatus:
-    """Returns the status of a job at `clock_ms`. `overdue_ms` is the time after which it is overdue."""
+    """Returns the status of a job at `clock_ms`. `overdue_ms` is the time after which it is overdue.
+
+    If the job was overdue before a pause and is so again, it has been overdue since the earlier time.
+    """
     is_paused = job.pause_at(clock_ms) is not None
+    overdue_unix_ms, expected = job.overdue_unix_ms, job.expected
+    if expected and job.pause and expected.overdue_ms < job.pause.since_ms and not is_paused:
+        overdue_ms, overdue_unix_ms = expected.overdue_ms, expected.unix_ms + expected.allowance_ms
     overdue_by_ms = max(0, clock_ms - overdue_ms)
     if is_paused:
         state = JobState.PAUSED
@@ -66,7 +75,14 @@ def job_status(job: Job, overdue_ms: int, clock_ms: int) -> JobStatus:
         state = JobState.OVERDUE
     else:
         state = _state_by_attempts(job)
-    return JobStatus(state=state, is_paused=is_paused, overdue_by_ms=overdue_by_ms, has_failed=job.has_failed)
+    return JobStatus(
+        state=state,
+        is_paused=is_paused,
+        overdue_ms=overdue_ms,
+        overdue_unix_ms=overdue_unix_ms,
+        overdue_by_ms=overdue_by_ms,
+        has_failed=job.has_failed,
+    )
 
 
 def _state_by_attempts(job: Job) -> JobState:

@@ -214,7 +214,7 @@ class Link(_message.Message):
     def __init__(self, owner: _Optional[str] = ..., session: _Optional[int] = ..., agent: _Optional[str] = ..., name: _Optional[str] = ...) -> None: ...
 
 class Command(_message.Message):
-    __slots__ = ("acquire", "release", "cancel", "withdraw", "renew", "open_session", "keep_alive", "close_session", "open_node", "is_locked", "get", "list_holds", "check_token", "register", "unregister", "list_registered", "barrier", "create_credential", "revoke_credential", "list_credentials", "deny", "change_member", "set_quota", "list_quotas", "convert", "take_over", "ask", "set_size", "list_sizes", "list_runs", "list_jobs", "forget_run", "cancel_run", "set_pause", "declare_jobs")
+    __slots__ = ("acquire", "release", "cancel", "withdraw", "renew", "open_session", "keep_alive", "close_session", "open_node", "is_locked", "get", "list_holds", "check_token", "register", "unregister", "list_registered", "barrier", "create_credential", "revoke_credential", "list_credentials", "deny", "change_member", "set_quota", "list_quotas", "convert", "take_over", "ask", "set_size", "list_sizes", "list_runs", "list_jobs", "forget_run", "cancel_run", "set_pause", "declare_jobs", "keep_output", "get_output")
     ACQUIRE_FIELD_NUMBER: _ClassVar[int]
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     CANCEL_FIELD_NUMBER: _ClassVar[int]
@@ -250,6 +250,8 @@ class Command(_message.Message):
     CANCEL_RUN_FIELD_NUMBER: _ClassVar[int]
     SET_PAUSE_FIELD_NUMBER: _ClassVar[int]
     DECLARE_JOBS_FIELD_NUMBER: _ClassVar[int]
+    KEEP_OUTPUT_FIELD_NUMBER: _ClassVar[int]
+    GET_OUTPUT_FIELD_NUMBER: _ClassVar[int]
     acquire: Acquire
     release: Release
     cancel: Cancel
@@ -285,7 +287,9 @@ class Command(_message.Message):
     cancel_run: CancelRun
     set_pause: SetPause
     declare_jobs: DeclareJobs
-    def __init__(self, acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., withdraw: _Optional[_Union[Withdraw, _Mapping]] = ..., renew: _Optional[_Union[Renew, _Mapping]] = ..., open_session: _Optional[_Union[OpenSession, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close_session: _Optional[_Union[CloseSession, _Mapping]] = ..., open_node: _Optional[_Union[OpenNode, _Mapping]] = ..., is_locked: _Optional[_Union[IsLocked, _Mapping]] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., list_holds: _Optional[_Union[ListHolds, _Mapping]] = ..., check_token: _Optional[_Union[CheckToken, _Mapping]] = ..., register: _Optional[_Union[Register, _Mapping]] = ..., unregister: _Optional[_Union[Unregister, _Mapping]] = ..., list_registered: _Optional[_Union[ListRegistered, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., create_credential: _Optional[_Union[CreateCredential, _Mapping]] = ..., revoke_credential: _Optional[_Union[RevokeCredential, _Mapping]] = ..., list_credentials: _Optional[_Union[ListCredentials, _Mapping]] = ..., deny: _Optional[_Union[Deny, _Mapping]] = ..., change_member: _Optional[_Union[ChangeMember, _Mapping]] = ..., set_quota: _Optional[_Union[SetQuota, _Mapping]] = ..., list_quotas: _Optional[_Union[ListQuotas, _Mapping]] = ..., convert: _Optional[_Union[Convert, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., set_size: _Optional[_Union[SetSize, _Mapping]] = ..., list_sizes: _Optional[_Union[ListSizes, _Mapping]] = ..., list_runs: _Optional[_Union[ListRuns, _Mapping]] = ..., list_jobs: _Optional[_Union[ListPeriodicJobs, _Mapping]] = ..., forget_run: _Optional[_Union[ForgetRun, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., set_pause: _Optional[_Union[SetPause, _Mapping]] = ..., declare_jobs: _Optional[_Union[DeclareJobs, _Mapping]] = ...) -> None: ...
+    keep_output: KeepOutput
+    get_output: GetOutput
+    def __init__(self, acquire: _Optional[_Union[Acquire, _Mapping]] = ..., release: _Optional[_Union[Release, _Mapping]] = ..., cancel: _Optional[_Union[Cancel, _Mapping]] = ..., withdraw: _Optional[_Union[Withdraw, _Mapping]] = ..., renew: _Optional[_Union[Renew, _Mapping]] = ..., open_session: _Optional[_Union[OpenSession, _Mapping]] = ..., keep_alive: _Optional[_Union[KeepAlive, _Mapping]] = ..., close_session: _Optional[_Union[CloseSession, _Mapping]] = ..., open_node: _Optional[_Union[OpenNode, _Mapping]] = ..., is_locked: _Optional[_Union[IsLocked, _Mapping]] = ..., get: _Optional[_Union[Get, _Mapping]] = ..., list_holds: _Optional[_Union[ListHolds, _Mapping]] = ..., check_token: _Optional[_Union[CheckToken, _Mapping]] = ..., register: _Optional[_Union[Register, _Mapping]] = ..., unregister: _Optional[_Union[Unregister, _Mapping]] = ..., list_registered: _Optional[_Union[ListRegistered, _Mapping]] = ..., barrier: _Optional[_Union[Barrier, _Mapping]] = ..., create_credential: _Optional[_Union[CreateCredential, _Mapping]] = ..., revoke_credential: _Optional[_Union[RevokeCredential, _Mapping]] = ..., list_credentials: _Optional[_Union[ListCredentials, _Mapping]] = ..., deny: _Optional[_Union[Deny, _Mapping]] = ..., change_member: _Optional[_Union[ChangeMember, _Mapping]] = ..., set_quota: _Optional[_Union[SetQuota, _Mapping]] = ..., list_quotas: _Optional[_Union[ListQuotas, _Mapping]] = ..., convert: _Optional[_Union[Convert, _Mapping]] = ..., take_over: _Optional[_Union[TakeOver, _Mapping]] = ..., ask: _Optional[_Union[Ask, _Mapping]] = ..., set_size: _Optional[_Union[SetSize, _Mapping]] = ..., list_sizes: _Optional[_Union[ListSizes, _Mapping]] = ..., list_runs: _Optional[_Union[ListRuns, _Mapping]] = ..., list_jobs: _Optional[_Union[ListPeriodicJobs, _Mapping]] = ..., forget_run: _Optional[_Union[ForgetRun, _Mapping]] = ..., cancel_run: _Optional[_Union[CancelRun, _Mapping]] = ..., set_pause: _Optional[_Union[SetPause, _Mapping]] = ..., declare_jobs: _Optional[_Union[DeclareJobs, _Mapping]] = ..., keep_output: _Optional[_Union[KeepOutput, _Mapping]] = ..., get_output: _Optional[_Union[GetOutput, _Mapping]] = ...) -> None: ...
 
 class Acquire(_message.Message):
     __slots__ = ("call", "request", "wants", "attempt", "session", "agent", "ttl_ms", "wait_ms", "lock_delay_ms", "reentrant", "owner", "reason", "metadata", "by_name", "slots", "in_use", "global_agent", "once", "schedule", "overlaps", "ignores_pause")
@@ -835,6 +839,32 @@ class DeclareJobs(_message.Message):
     jobs: _containers.RepeatedCompositeFieldContainer[Declaration]
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., caller: _Optional[str] = ..., jobs: _Optional[_Iterable[_Union[Declaration, _Mapping]]] = ...) -> None: ...
 
+class KeepOutput(_message.Message):
+    __slots__ = ("call", "caller", "name", "key", "attempt", "host", "text")
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    CALLER_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    call: Call
+    caller: str
+    name: str
+    key: str
+    attempt: int
+    host: str
+    text: str
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., caller: _Optional[str] = ..., name: _Optional[str] = ..., key: _Optional[str] = ..., attempt: _Optional[int] = ..., host: _Optional[str] = ..., text: _Optional[str] = ...) -> None: ...
+
+class GetOutput(_message.Message):
+    __slots__ = ("call", "name")
+    CALL_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    call: Call
+    name: str
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., name: _Optional[str] = ...) -> None: ...
+
 class Founder(_message.Message):
     __slots__ = ("node", "disk")
     NODE_FIELD_NUMBER: _ClassVar[int]
@@ -1196,7 +1226,7 @@ class Run(_message.Message):
     def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempts: _Optional[int] = ..., succeeded: _Optional[bool] = ..., first_token: _Optional[int] = ..., token: _Optional[int] = ..., owner: _Optional[str] = ..., identity: _Optional[str] = ..., began_unix_ms: _Optional[int] = ..., ended_unix_ms: _Optional[int] = ..., keep_ms: _Optional[int] = ..., period_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., schedule: _Optional[str] = ..., failure: _Optional[int] = ..., failure_code: _Optional[int] = ..., is_final: _Optional[bool] = ..., next_due_unix_ms: _Optional[int] = ..., cancelled: _Optional[_Union[Intervention, _Mapping]] = ..., paused: _Optional[_Union[Intervention, _Mapping]] = ..., max_attempts: _Optional[int] = ...) -> None: ...
 
 class Job(_message.Message):
-    __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying", "gap_ms", "pause", "declared")
+    __slots__ = ("last", "success", "since_unix_ms", "until_ms", "next", "expected", "is_retrying", "gap_ms", "pause", "declared", "failure", "output", "durations_ms", "recorded_since_unix_ms")
     LAST_FIELD_NUMBER: _ClassVar[int]
     SUCCESS_FIELD_NUMBER: _ClassVar[int]
     SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1207,6 +1237,10 @@ class Job(_message.Message):
     GAP_MS_FIELD_NUMBER: _ClassVar[int]
     PAUSE_FIELD_NUMBER: _ClassVar[int]
     DECLARED_FIELD_NUMBER: _ClassVar[int]
+    FAILURE_FIELD_NUMBER: _ClassVar[int]
+    OUTPUT_FIELD_NUMBER: _ClassVar[int]
+    DURATIONS_MS_FIELD_NUMBER: _ClassVar[int]
+    RECORDED_SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
     last: Run
     success: Run
     since_unix_ms: int
@@ -1217,7 +1251,27 @@ class Job(_message.Message):
     gap_ms: int
     pause: Intervention
     declared: str
-    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., next: _Optional[_Union[Due, _Mapping]] = ..., expected: _Optional[_Union[Due, _Mapping]] = ..., is_retrying: _Optional[bool] = ..., gap_ms: _Optional[int] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ..., declared: _Optional[str] = ...) -> None: ...
+    failure: Run
+    output: Output
+    durations_ms: _containers.RepeatedScalarFieldContainer[int]
+    recorded_since_unix_ms: int
+    def __init__(self, last: _Optional[_Union[Run, _Mapping]] = ..., success: _Optional[_Union[Run, _Mapping]] = ..., since_unix_ms: _Optional[int] = ..., until_ms: _Optional[int] = ..., next: _Optional[_Union[Due, _Mapping]] = ..., expected: _Optional[_Union[Due, _Mapping]] = ..., is_retrying: _Optional[bool] = ..., gap_ms: _Optional[int] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ..., declared: _Optional[str] = ..., failure: _Optional[_Union[Run, _Mapping]] = ..., output: _Optional[_Union[Output, _Mapping]] = ..., durations_ms: _Optional[_Iterable[int]] = ..., recorded_since_unix_ms: _Optional[int] = ...) -> None: ...
+
+class Output(_message.Message):
+    __slots__ = ("key", "attempt", "token", "host", "text", "kept_unix_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    TOKEN_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    KEPT_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    attempt: int
+    token: int
+    host: str
+    text: str
+    kept_unix_ms: int
+    def __init__(self, key: _Optional[str] = ..., attempt: _Optional[int] = ..., token: _Optional[int] = ..., host: _Optional[str] = ..., text: _Optional[str] = ..., kept_unix_ms: _Optional[int] = ...) -> None: ...
 
 class Due(_message.Message):
     __slots__ = ("clock_ms", "unix_ms", "allowance_ms")

@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from lockd_client.history import History, HistoryEntry
     from lockd_client.locks import Lock, Session
     from lockd_client.reports import BlockingOwner, Contention, HistoryGap, Outage, Refusals, Report, ReportTotals, Span
-    from lockd_client.runs import CancelAnswer, Intervention, PeriodicJob, RunRecord
+    from lockd_client.runs import CancelAnswer, Intervention, KeptOutput, PeriodicJob, RunRecord
     from lockd_client.values import (
         Asked,
         CycleLink,
@@ -118,6 +118,7 @@ __all__ = [
     "Holder",
     "Intervention",
     "InvalidArgument",
+    "KeptOutput",
     "Leader",
     "LimitReached",
     "Lock",
@@ -198,7 +199,7 @@ _ELSEWHERE = {
     "history": ("History", "HistoryEntry"),
     "locks": ("Lock", "Session"),
     "reports": ("BlockingOwner", "Contention", "HistoryGap", "Outage", "Refusals", "Report", "ReportTotals", "Span"),
-    "runs": ("CancelAnswer", "Intervention", "PeriodicJob", "RunRecord"),
+    "runs": ("CancelAnswer", "Intervention", "KeptOutput", "PeriodicJob", "RunRecord"),
 }
 """The public names that are not defined in `values` or `errors`, by their modules."""
 

@@ -123,6 +123,10 @@ class PeriodicJob:
         pause: Its latest pause, which may have ended, or None.
         state: The first that applies of `paused`, `overdue`, `not_yet_run`, `stopping`, `cancelled`, `failed`,
             `running` and `succeeded`. It is None if a newer node gives a state that this client does not know.
+        allowance: How many seconds after `due_at` that run may succeed before the job is overdue.
+        last_failure: The attempt that has failed most recently, even if others have succeeded since, or None.
+        latest_duration: The seconds that the latest attempt that has ended took, or None.
+        usual_duration: The median duration of the last seven successes, or None.
     """
 
     name: str
@@ -137,3 +141,26 @@ class PeriodicJob:
     paused: bool = False
     pause: Intervention | None = None
     state: JobState | None = None
+    allowance: float = 0.0
+    last_failure: RunRecord | None = None
+    latest_duration: float | None = None
+    usual_duration: float | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptOutput:
+    """The end of what the latest failed attempt of a scheduled job has printed.
+
+    Attributes:
+        key: The key of the run.
+        attempt: The number of the attempt.
+        host: The host that has the whole output.
+        text: The last 4 KiB of the output, with its secrets masked. It can contain control characters.
+        kept_at: The Unix time at which it was stored, which is just after the attempt's command ended.
+    """
+
+    key: str
+    attempt: int
+    host: str
+    text: str
+    kept_at: float

@@ -39,6 +39,8 @@ CALLS: dict[str, dict[str, Any]] = {
     "CancelRun": {"name": "a/1", "key": "k", "reason": "r"},
     "PauseJob": {"name": "a/1", "duration_ms": 1, "reason": "r"},
     "ResumeJob": {"name": "a/1"},
+    "KeepOutput": {"name": "a/1", "key": "k", "attempt": 1, "host": "web1"},
+    "GetOutput": {"name": "a/1"},
     "DeclareJobs": {"jobs": [{"name": "a/1", "schedule": "@daily", "due_unix_ms": 1, "gap_ms": 1}]},
     "ListAwaited": {"prefix": "a/"},
     "Search": {"prefix": "a/"},

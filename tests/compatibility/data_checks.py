@@ -240,3 +240,12 @@ def declarations_stay_known(wire: Wire, found: dict[str, Any]) -> None:
     assert paused.paused
     assert wire.ask("Unlock", token=tokens["during_pause"], succeeded=True).run.succeeded
     assert _start_run(wire, "declared/undone", "k").acquired
+
+
+def outputs_stay_kept(wire: Wire, found: dict[str, Any]) -> None:
+    """Asserts that stored jobs keep their latest failure and its output, if the release kept those."""
+    for name, text in found.get("outputs", {}).items():
+        (job,) = wire.ask("ListPeriodicJobs", prefix=name).jobs
+        assert job.last_failure.key == "failed"
+        assert job.usual_duration_ms
+        assert wire.ask("GetOutput", name=name).output.text == text

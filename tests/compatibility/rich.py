@@ -9,7 +9,7 @@ from typing import Any
 from google.protobuf.json_format import MessageToDict, ParseDict
 from google.protobuf.message import Message
 
-from lockd.machine.versions import CLAIMS, DECLARATIONS, HOLDERS, INTERVENTIONS, RUNS, SCHEDULES, STOPS
+from lockd.machine.versions import CLAIMS, DECLARATIONS, HOLDERS, INTERVENTIONS, OUTPUTS, RUNS, SCHEDULES, STOPS
 from lockd_client.proto import lockd_pb2 as pb
 from tests.compatibility.wire import CALL_S, Wire, knows, plain
 from tests.support.eventually import eventually
@@ -119,7 +119,7 @@ def fill(wire: Wire) -> dict[str, Any]:
         if wire.metadata:
             ask("SetQuota", identity="stored", sessions=0)
 
-    features = {"modes": _fill_modes(filling)} if knows(wire, "ListSizes") else {}
+    features: dict[str, Any] = {"modes": _fill_modes(filling)} if knows(wire, "ListSizes") else {}
     version = wire.ask("Status").version_in_force
     if version >= HOLDERS:
         features["in_use"] = _fill_holds_in_use(filling)
@@ -135,6 +135,8 @@ def fill(wire: Wire) -> dict[str, Any]:
         features["interventions"] = _fill_interventions(filling)
     if version >= DECLARATIONS:
         features["declarations"] = _fill_declarations(filling)
+    if version >= OUTPUTS:
+        features["outputs"] = _fill_outputs(filling)
     return features | {
         "open_sessions": [first, second],
         "repeated": [
@@ -337,6 +339,16 @@ def _fill_declarations(filling: Filling) -> dict[str, int]:
     assert filling.ask("CancelRun", name="declared/undone", key="k", **by).cancelled
     assert filling.ask("ForgetRun", name="declared/undone", key="k").forgotten
     return {"during_pause": start("declared/paused", "by hand", ignore_pause=True)}
+
+
+def _fill_outputs(filling: Filling) -> dict[str, str]:
+    """Creates the state of machine version 15: a job that has failed with some output, and has succeeded since."""
+    wire, name, text = filling.wire, "kept/report", "Traceback:\n  \x1b[31mdisk full\n"
+    job: dict[str, Any] = {"name": name, "mode": pb.ONCE, "schedule": SCHEDULE, "due_in_ms": DAY_MS}
+    assert wire.ask("Unlock", token=wire.ask("Lock", key="failed", **job).token).released
+    assert wire.ask("KeepOutput", name=name, key="failed", attempt=1, host="web1", text=text).kept
+    assert wire.ask("Unlock", token=wire.ask("Lock", key="succeeded", **job).token, succeeded=True).released
+    return {name: text}
 
 
 def _hash(secret: str) -> bytes:

@@ -15,6 +15,7 @@ from tests.compatibility.data_checks import (
     interventions_stay_in_force,
     leases_go_on,
     modes_still_work,
+    outputs_stay_kept,
     queues_move_on,
     requests_still_act_once,
     runs_go_on,
@@ -58,6 +59,7 @@ def test_backup_from_a_release_is_restored_completely(name: str, tmp_path: Path)
             failures_stay_final(wire, found)
             interventions_stay_in_force(wire, found)
             declarations_stay_known(wire, found)
+            outputs_stay_kept(wire, found)
         with wire_to(cluster, leader, rich.SECRET) as wire:
             assert wire.ask("Lock", name="stored/x").acquired
             if "modes" in found:  # This access token is the ticket's heir.

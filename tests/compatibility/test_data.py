@@ -18,6 +18,7 @@ from tests.compatibility.data_checks import (
     interventions_stay_in_force,
     leases_go_on,
     modes_still_work,
+    outputs_stay_kept,
     queues_move_on,
     requests_still_act_once,
     runs_go_on,
@@ -63,6 +64,7 @@ def test_data_directories_from_a_release_open_with_all_their_state(commit: str, 
             failures_stay_final(wire, found)
             interventions_stay_in_force(wire, found)
             declarations_stay_known(wire, found)
+            outputs_stay_kept(wire, found)
             ids_are_not_used_again(wire, found)
         if "tokens" in found["state"]:
             with wire_to(cluster, leader, rich.SECRET) as wire:

@@ -17,7 +17,7 @@ CALL_S = 60.0
 PASSING = {"clock_ms", "lease_remaining_ms", "waited_ms", "staleness", "overdue", "may_run_ms", "until_unix_ms"}
 """The fields that depend on the time of the call, and are therefore left out of comparisons."""
 
-ADDED = {"arrival", "in_use", "due_unix_ms", "failed", "state", "standby_waits"}
+ADDED = {"arrival", "in_use", "due_unix_ms", "failed", "state", "standby_waits", "allowance_ms", "latest_duration_ms"}
 """The response fields that the tested releases did not report, and which are therefore left out too."""
 
 

@@ -15,6 +15,7 @@ from lockd.machine.versions import (
     LAPSES,
     LATE_RELEASES,
     LOST_HOLDS,
+    OUTPUTS,
     RUNS,
     SCHEDULES,
     STOPS,
@@ -230,6 +231,29 @@ class ComparisonWithDeclarations(ComparisonWithInterventions):
         name, key = self.pick([key for key, run in self.model.runs.items() if run.cancelled] or [("a/b", "")])
         who: dict[str, Any] = {"by_admin": self.pick([False, True]), "owner": "oncall", "credential": "t:2"}
         return c.ForgetRun(call=call, request=self.request(b"forget"), name=name, key=key, **who)
+
+
+class ComparisonWithOutputs(ComparisonWithDeclarations):
+    """Keeps and reads the output of failed attempts. It may start before version 15."""
+
+    def __init__(self, pick: Pick) -> None:
+        super().__init__(pick)
+        self.version = pick([DECLARATIONS, *[OUTPUTS] * 6])
+        self.kinds += ["keep_output"] * 16 + ["get_output"] * 4 + ["finish"] * 10 + ["unused"] * 4
+
+    def new_keep_output(self, call: c.CallId) -> c.Command:
+        if self.model.scalars.version < OUTPUTS:
+            return c.Barrier(call=call)
+        runs = [run for job in self.model.jobs.values() for run in (job.last, job.failure) if run]
+        attempts = [(run.name, run.key, run.attempts) for run in (*runs * 3, *self.model.runs.values())]
+        name, key, attempt = self.pick([*attempts, ("a/b", "k", 1)])
+        caller, text = self.pick(["ann", "ann", "ann", "bob"]), self.pick(["", "disk full\n", "é"])
+        return c.KeepOutput(call=call, caller=caller, name=name, key=key, attempt=attempt, host="web1", text=text)
+
+    def new_get_output(self, call: c.CallId) -> c.Command:
+        if self.model.scalars.version < OUTPUTS:
+            return c.Barrier(call=call)
+        return c.GetOutput(call=call, name=self.pick(["a/b", "a/c", "é"]))
 
 
 class ComparisonWithStops(ComparisonWithRuns):

@@ -1,4 +1,4 @@
-"""Adds the command that declares jobs to the naive model."""
+"""Adds the commands that declare jobs and keep their output to the naive model."""
 
 from msgspec.structs import replace
 
@@ -33,7 +33,11 @@ class ModelDeclarations(ModelRuns):
         due = t.Due(self.now + declared.due_in_ms, declared.due_unix_ms, allowance_ms)
         nothing = t.Run(name=declared.name, key="", identity=caller)
         job = self.jobs.get(declared.name) or t.Job(last=nothing, since_unix_ms=self.wall_ms, expected=due)
+        grace_ms = 0
         if declared.schedule != (job.declared or job.last.schedule):
+            if self.is_v15 and declared.name in self.jobs:
+                self.lose_records(declared.name, self.wall_ms)
+                job, grace_ms = self.jobs[declared.name], 60_000 if job.next == job.expected else 0
             job = replace(job, declared=declared.schedule, gap_ms=declared.gap_ms)
             if not job.last.attempts:
                 job = replace(job, last=replace(job.last, began_unix_ms=self.wall_ms))
@@ -42,4 +46,26 @@ class ModelDeclarations(ModelRuns):
         else:
             due = t.Due(job.next.clock_ms, due.unix_ms, allowance_ms)
         expected = self.excused(job, job.expected) if job.expected else t.Due(self.overdue_at(job), job.overdue_unix_ms)
-        self.update_job(replace(job, next=due, expected=due if expected.clock_ms > self.now else expected), job.last)
+        is_dropped = expected.clock_ms + grace_ms > self.now
+        self.update_job(replace(job, next=due, expected=due if is_dropped else expected), job.last)
+
+    def KeepOutput(self, ask: c.KeepOutput) -> None:
+        job = self.jobs.get(ask.name)
+        going = [run for run in self.runs.values() if self.is_running(run) and not run.succeeded]
+        runs = [run for run in going if run.period_ms or run.schedule] + ([job.failure] if job and job.failure else [])
+        run = next((run for run in runs if (run.name, run.key, run.attempts) == (ask.name, ask.key, ask.attempt)), None)
+        is_kept = bool(job and run and run.identity == ask.caller)
+        if job and run and is_kept:
+            output = t.Output(
+                key=ask.key,
+                attempt=ask.attempt,
+                token=run.token,
+                host=ask.host,
+                text=ask.text,
+                kept_unix_ms=self.wall_ms,
+            )
+            self.jobs[ask.name] = replace(job, output=output)
+        self.answer(ask.call, o.OutputKept(is_kept))
+
+    def GetOutput(self, ask: c.GetOutput) -> None:
+        self.answer(ask.call, o.OutputFound(self.jobs[ask.name].output if ask.name in self.jobs else None))

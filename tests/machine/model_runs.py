@@ -29,6 +29,14 @@ class ModelRuns(ModelQuotas):
     def is_v14(self) -> bool:
         return self.scalars.version >= 14
 
+    @property
+    def is_v15(self) -> bool:
+        return self.scalars.version >= 15
+
+    def lose_records(self, name: str, unix_ms: int) -> None:
+        if self.is_v15 and name in self.jobs and self.jobs[name].recorded_since_unix_ms < unix_ms:
+            self.jobs[name] = replace(self.jobs[name], recorded_since_unix_ms=unix_ms)
+
     def jobs_that_ran(self) -> dict[str, t.Run]:
         return {name: job.last for name, job in self.jobs.items() if job.last.attempts}
 
@@ -67,7 +75,11 @@ class ModelRuns(ModelQuotas):
         run = self.runs.setdefault((name, key), t.Run(name=name, key=key))
         schedule, job = waiter.schedule or c.Schedule(), self.jobs.get(name)
         is_periodic = bool(once.period_ms or schedule.text)
-        undo = t.Undo(run if run.attempts else None, job if is_periodic else None)
+        undo = t.Undo(run if run.attempts else None, replace(job, output=None) if job and is_periodic else None)
+        if job and is_periodic:
+            before = (job.declared, 0) if job.declared else (job.last.schedule, job.last.period_ms)
+            if before != (schedule.text, once.period_ms):
+                self.lose_records(name, self.wall_ms)
         if is_periodic and not job:
             self.jobs[name] = t.Job(last=run, since_unix_ms=self.wall_ms)
         attempt = run.attempts if run.failure is c.Failure.NOT_STARTED else run.attempts + 1
@@ -155,6 +167,11 @@ class ModelRuns(ModelQuotas):
             expected = max(filter(None, candidates), key=lambda due: due.clock_ms)
             is_retrying = job.is_retrying and self.is_overtaken(run)
             self.jobs[run.name] = replace(job, expected=expected, is_retrying=is_retrying)
+        if self.is_v15 and (run.period_ms or run.schedule) and run.name in self.jobs:
+            job = self.jobs[run.name]
+            durations = (*job.durations_ms[-6:], max(1, self.wall_ms - run.began_unix_ms))
+            output = None if job.output and job.output.token == hold.token else job.output
+            self.jobs[run.name] = replace(job, durations_ms=durations, output=output)
         no_failure: dict[str, Any] = {"failure": None, "failure_code": 0, "is_final": False, "cancelled": None}
         self.update_run(hold, succeeded=True, ended_unix_ms=self.wall_ms, **no_failure)
 
@@ -168,15 +185,14 @@ class ModelRuns(ModelQuotas):
     def undo_attempt(self, hold: t.Hold, undo: t.Undo) -> None:
         run = self.runs.pop(run_of(hold))
         is_last = run.name in self.jobs and self.jobs[run.name].last.token == run.token
-        if is_last:
-            del self.jobs[run.name]
+        output = self.jobs.pop(run.name).output if is_last else None
         if undo.run:
             self.runs[run_of(hold)] = undo.run
         if is_last and undo.job:
             if undo.job.last.until_ms or not undo.job.last.attempts or self.is_running(undo.job.last):
-                self.jobs[run.name] = undo.job
+                self.jobs[run.name] = replace(undo.job, output=output)
             elif undo.job.success:
-                self.update_job(undo.job, undo.job.success)
+                self.update_job(replace(undo.job, output=output), undo.job.success)
         self.update_reservations()
 
     def end_attempt(self, hold: t.Hold, once: c.Once, how: o.EventKind) -> None:
@@ -185,6 +201,10 @@ class ModelRuns(ModelQuotas):
         if self.is_v11 and not run.succeeded and not failure and how is not o.EventKind.RELEASED:
             failure = c.Failure[how.name]
         self.update_run(hold, failure=failure, ended_unix_ms=ended_unix_ms, until_ms=self.now + once.keep_ms)
+        run, job = self.runs[run_of(hold)], self.jobs.get(run.name)
+        if self.is_v15 and job and (run.period_ms or run.schedule) and not run.succeeded:
+            is_its_own = job.output is not None and job.output.token == hold.token
+            self.jobs[run.name] = replace(job, failure=run, output=job.output if is_its_own else None)
 
     def update_run(self, hold: t.Hold, *, is_new: bool = False, **fields: Any) -> None:
         run = replace(self.runs[run_of(hold)], token=hold.token, owner=hold.owner, identity=hold.key.caller, **fields)
@@ -320,6 +340,8 @@ class ModelRuns(ModelQuotas):
 
     def forget_record(self, ask: c.ForgetRun, run: t.Run) -> None:
         del self.runs[run.name, run.key]
+        if run.period_ms or run.schedule:
+            self.lose_records(run.name, run.ended_unix_ms)
         self.update_reservations()
         if self.is_v14 and run.cancelled:
             self.tell(o.EventKind.UNCANCELLED, None, (c.Want(run.name, c.Mode.EXCLUSIVE),), "")

@@ -14,6 +14,7 @@ from tests.machine.comparison_variants import (
     ComparisonWithFailures,
     ComparisonWithInterventions,
     ComparisonWithLapses,
+    ComparisonWithOutputs,
     ComparisonWithRuns,
     ComparisonWithSchedules,
     ComparisonWithStops,
@@ -87,6 +88,16 @@ def test_state_machine_matches_the_reference_model_with_cancelled_runs_and_pause
 def test_state_machine_matches_the_reference_model_with_declared_jobs(seed):
     chance = random.Random(seed)
     comparison = ComparisonWithDeclarations(chance.choice)
+    comparison.begin()
+    for _ in range(STEPS_EACH):
+        getattr(comparison, chance.choice(STEPS))()
+        comparison.check()
+
+
+@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 2), quick_every=10))
+def test_state_machine_matches_the_reference_model_with_kept_output(seed):
+    chance = random.Random(seed)
+    comparison = ComparisonWithOutputs(chance.choice)
     comparison.begin()
     for _ in range(STEPS_EACH):
         getattr(comparison, chance.choice(STEPS))()

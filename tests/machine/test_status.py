@@ -3,10 +3,11 @@
 from typing import Any, get_args
 
 import pytest
+from msgspec.structs import replace
 
 from lockd.machine.commands import Failure
 from lockd.machine.status import JobState, RunState, job_status, run_state
-from lockd.machine.tables import Intervention, Job, Run
+from lockd.machine.tables import Due, Intervention, Job, Run
 from lockd_client import runs
 from lockd_client.proto import lockd_pb2 as pb
 
@@ -79,3 +80,11 @@ def test_machine_protocol_and_client_have_the_same_states(states, wire, words):
     on_the_wire = [name.partition("_")[2] for name in wire.keys()[1:]]
     assert set(on_the_wire) == {state.name for state in states}
     assert on_the_wire == [word.upper() for word in get_args(words)]
+
+
+def test_job_that_was_overdue_before_a_pause_has_been_so_since_then_once_it_is_resumed():
+    pause = replace(ADMIN, since_ms=500, until_ms=900, until_unix_ms=10_900)
+    job = Job(last=run(ENDED), expected=Due(100, 10_100, 50), pause=pause)
+    paused, resumed = (job_status(job, pause.until_ms, clock_ms) for clock_ms in (800, 1_000))
+    assert (paused.overdue_by_ms, paused.overdue_unix_ms) == (0, 10_900)
+    assert (resumed.overdue_by_ms, resumed.overdue_unix_ms) == (850, 10_150)

@@ -1,13 +1,10 @@
 """Tests declaring scheduled jobs over gRPC and HTTP: their listing, their permissions and their limits."""
 
-from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from lockd.access.rules import RULES
-from lockd.machine.commands import DeclareJobs
-from lockd.machine.constants import DAY_MS, DECLARATIONS_MAX, VERSION
+from lockd.machine.constants import DAY_MS, DECLARATIONS_MAX
 from lockd_client._rpc import runs
 from lockd_client.proto import lockd_pb2 as pb
 from tests.server.calls import ask, refused
@@ -75,10 +72,3 @@ async def test_new_jobs_cannot_take_the_memory_that_is_kept_for_runs():
         assert "of state_bytes_max" in (await refused(node, "DeclareJobs", jobs=[job("b")])).message
         await node.call("DeclareJobs", jobs=[job(schedule="@weekly")])
         assert (await node.call("Lock", name="b", **DAILY)).outcome == pb.GRANTED
-
-
-async def test_command_is_refused_until_the_machine_version_of_its_rule_is_in_force(monkeypatch):
-    monkeypatch.setitem(RULES, DeclareJobs, replace(RULES[DeclareJobs], version=VERSION + 1))
-    async with running() as node:
-        assert (await refused(node, "DeclareJobs", jobs=[job()])).reason == "OLDER_NODES"
-        assert not (await node.call("ListPeriodicJobs")).jobs

@@ -47,6 +47,8 @@ EXAMPLES: dict[str, list[dict[str, Any]]] = {
     "CancelRun": [{"name": "a", "key": "k", "reason": "r"}],
     "PauseJob": [{"name": "a", "duration_ms": 1, "reason": "r"}],
     "ResumeJob": [{"name": "a"}],
+    "KeepOutput": [{"name": "a", "key": "k", "attempt": 1, "host": "web1"}],
+    "GetOutput": [{"name": "a"}],
     "DeclareJobs": [{"jobs": [{"name": "a", "schedule": "@daily", "due_unix_ms": 1, "gap_ms": 1}]}],
     "CheckToken": [{"name": "a", "token": 1}],
     "OpenSession": [{"ttl_ms": 30_000}],

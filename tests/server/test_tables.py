@@ -8,7 +8,7 @@ import pytest
 from lockd.access.admission import ERROR_OUTCOMES
 from lockd.machine import commands as c
 from lockd.machine import outcomes as o
-from lockd.machine.tables import Asked, CycleLink, Job, Run
+from lockd.machine.tables import Asked, CycleLink, Job, Output, Run
 from lockd.server.api import BY_FIELD, METHODS, NAMES, RPCS
 from lockd.server.services import translate, unary
 from lockd.server.services.unary import Method
@@ -106,6 +106,8 @@ ANSWERS = (
     o.RunCancelled(RUN, o.Unconfirmed(token=7, may_run_ms=5)),
     o.PauseSet(is_changed=False),
     o.JobsDeclared(("a",), o.QuotaUsage("a", "", c.QuotaResource.RUNS, 1, 1)),
+    o.OutputKept(is_kept=True),
+    o.OutputFound(Output(key="k", attempt=1, token=7, host="web1", text="disk full", kept_unix_ms=5)),
     o.Done(RUN),
     o.AttemptsExhausted(RUN),
     o.TooFewSlots("gpu", 5, 4),

@@ -155,6 +155,7 @@ async def running(
     http_port: int | None = None,
     redis: RedisSettings | None = None,
     records: dict[bytes, bytes] | None = None,
+    max_machine_version: int = 0,
     **limits: int,
 ) -> AsyncIterator[Node]:
     """Runs a node until the block ends. Further keyword arguments are fields of `Limits`.
@@ -187,6 +188,7 @@ async def running(
             compaction=Compaction(),
             limits=Limits(**limits),
             auth=auth,
+            max_machine_version=max_machine_version,
         )
         daemon = DaemonNode(config, MemoryStore(records), MemorySnapshots(), worker, lambda: config)
         task = asyncio.ensure_future(daemon.run())

@@ -9,6 +9,7 @@ from lockd.cli.options import (
     cluster_options,
     output_option,
 )
+from lockd.cli.output.failures import Evidence, print_evidence, read_evidence
 from lockd.cli.output.hints import break_line, command_line, note_wildcard, thaw_line, unlock_line
 from lockd.cli.output.locks import (
     HOLDERS_SHOWN,
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
 WAITERS_SHOWN = 5
 
 
-@click.command("explain", short_help="Show why a lock is not free, and what would free it.")
+@click.command("explain", short_help="Show why a lock is not free, or why its job failed.")
 @click.argument("name", type=NAME)
 @output_option
 @cluster_options
@@ -46,6 +47,9 @@ def explain_command(name: str, output: str, cluster: Cluster) -> None:
     another lock, that lock is explained too. The output also has the usage of a semaphore, the tree locks that cover
     NAME, the holders that such a tree lock is waiting for, who has asked for the lock, and its latest run records.
 
+    For a scheduled job, it shows the latest failure. If the job runs under `lockd cron` with --keep-output, the end of
+    that failure's output follows. Only a caller who may take the lock can read it.
+
     \b
     Example:
       lockd explain db/main
@@ -54,13 +58,15 @@ def explain_command(name: str, output: str, cluster: Cluster) -> None:
         from lockd_client import _operator
 
         found = client.explain(name)
-        job = _operator.job(client, name) if output != "json" else None
+        job = _operator.job(client, name)
+        evidence = read_evidence(client, job) if job else Evidence()
     if is_free(found.lock):
         note_wildcard(name, "list")
     if output == "json":
         chain = [{"holder": each.holder, "waits": each.waits, "lock": info_json(each.lock)} for each in found.chain]
         content = {"lock": info_json(found.lock), "chain": chain, "is_whole": found.is_whole, "slots": found.slots}
-        print_json(content | {"beneath": found.beneath, "passing": found.passing, "runs": found.runs})
+        content |= {"beneath": found.beneath, "passing": found.passing, "runs": found.runs}
+        print_json(content | {"last_failure": evidence.run, "output": evidence.output})
         return
     if is_free(found.lock):
         usage = describe_usage(found.lock)
@@ -75,6 +81,7 @@ def explain_command(name: str, output: str, cluster: Cluster) -> None:
         print_wrapped("", f"Its job has not run yet{', and is overdue' if job.overdue else ''}.")
     if found.runs:
         print_wrapped("", "Its latest runs:", *(f"  {escaped(run.key)}: {describe_attempt(run)}" for run in found.runs))
+    print_evidence(evidence)
 
 
 def _lines(found: Explanation) -> list[str]:

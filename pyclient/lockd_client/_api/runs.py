@@ -30,7 +30,7 @@ from lockd_client._schedules.run_spec import RunSpec
 from lockd_client._transport import Transport
 from lockd_client._usage_checks import explaining_keywords
 from lockd_client.errors import AlreadyDone, AttemptsExhausted, LockdError, LockTimeout
-from lockd_client.runs import CancelAnswer, FailureCause, PeriodicJob, RunRecord
+from lockd_client.runs import CancelAnswer, FailureCause, KeptOutput, PeriodicJob, RunRecord
 
 
 def _is_held_back(error: LockdError) -> bool:
@@ -396,6 +396,18 @@ class _Runs:
             prefix: Include only locks whose names begin with this.
         """
         return self._transport.run(runs.periodic_jobs(prefix))
+
+    def kept_output(self, name: str) -> KeptOutput | None:
+        """Return the end of the output of a job's latest failure, or None if `lockd cron --keep-output` has kept none.
+
+        Args:
+            name: The name of the lock.
+
+        Raises:
+            PermissionDenied: The caller may not take that lock. Output can contain secrets.
+            Unsupported: The cluster is not at machine version 15 yet.
+        """
+        return self._transport.run(runs.kept_output(name))
 
     def forget_job(self, name: str) -> bool:
         """Stop reporting a retired scheduled job as overdue, and return whether there was one. Its records remain.

@@ -724,7 +724,7 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class PeriodicJob(_message.Message):
-    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed", "paused", "pause", "state")
+    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed", "paused", "pause", "state", "allowance_ms", "last_failure", "latest_duration_ms", "usual_duration_ms", "counts")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
@@ -737,6 +737,11 @@ class PeriodicJob(_message.Message):
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     PAUSE_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
+    ALLOWANCE_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_FAILURE_FIELD_NUMBER: _ClassVar[int]
+    LATEST_DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    USUAL_DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    COUNTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     period_ms: int
     last_attempt: Run
@@ -749,17 +754,44 @@ class PeriodicJob(_message.Message):
     paused: bool
     pause: Intervention
     state: JobState
-    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ..., state: _Optional[_Union[JobState, str]] = ...) -> None: ...
+    allowance_ms: int
+    last_failure: Run
+    latest_duration_ms: int
+    usual_duration_ms: int
+    counts: RunCounts
+    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ..., state: _Optional[_Union[JobState, str]] = ..., allowance_ms: _Optional[int] = ..., last_failure: _Optional[_Union[Run, _Mapping]] = ..., latest_duration_ms: _Optional[int] = ..., usual_duration_ms: _Optional[int] = ..., counts: _Optional[_Union[RunCounts, _Mapping]] = ...) -> None: ...
+
+class RunCounts(_message.Message):
+    __slots__ = ("succeeded", "failed", "skipped", "missed", "running", "since_unix_ms", "may_have_missed_more", "note")
+    SUCCEEDED_FIELD_NUMBER: _ClassVar[int]
+    FAILED_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_FIELD_NUMBER: _ClassVar[int]
+    MISSED_FIELD_NUMBER: _ClassVar[int]
+    RUNNING_FIELD_NUMBER: _ClassVar[int]
+    SINCE_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    MAY_HAVE_MISSED_MORE_FIELD_NUMBER: _ClassVar[int]
+    NOTE_FIELD_NUMBER: _ClassVar[int]
+    succeeded: int
+    failed: int
+    skipped: int
+    missed: int
+    running: int
+    since_unix_ms: int
+    may_have_missed_more: bool
+    note: str
+    def __init__(self, succeeded: _Optional[int] = ..., failed: _Optional[int] = ..., skipped: _Optional[int] = ..., missed: _Optional[int] = ..., running: _Optional[int] = ..., since_unix_ms: _Optional[int] = ..., may_have_missed_more: _Optional[bool] = ..., note: _Optional[str] = ...) -> None: ...
 
 class ListPeriodicJobsRequest(_message.Message):
-    __slots__ = ("prefix", "after", "limit")
+    __slots__ = ("prefix", "after", "limit", "since_ms")
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    SINCE_MS_FIELD_NUMBER: _ClassVar[int]
     prefix: str
     after: str
     limit: int
-    def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ...) -> None: ...
+    since_ms: int
+    def __init__(self, prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., since_ms: _Optional[int] = ...) -> None: ...
 
 class ListPeriodicJobsResponse(_message.Message):
     __slots__ = ("jobs", "next", "clock_ms")
@@ -914,6 +946,56 @@ class DeclareJobsResponse(_message.Message):
     why_refused: str
     clock_ms: int
     def __init__(self, refused: _Optional[_Iterable[str]] = ..., why_refused: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class KeepOutputRequest(_message.Message):
+    __slots__ = ("name", "key", "attempt", "host", "text")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    key: str
+    attempt: int
+    host: str
+    text: str
+    def __init__(self, name: _Optional[str] = ..., key: _Optional[str] = ..., attempt: _Optional[int] = ..., host: _Optional[str] = ..., text: _Optional[str] = ...) -> None: ...
+
+class KeepOutputResponse(_message.Message):
+    __slots__ = ("kept", "clock_ms")
+    KEPT_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    kept: bool
+    clock_ms: int
+    def __init__(self, kept: _Optional[bool] = ..., clock_ms: _Optional[int] = ...) -> None: ...
+
+class KeptOutput(_message.Message):
+    __slots__ = ("key", "attempt", "host", "text", "kept_unix_ms")
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    HOST_FIELD_NUMBER: _ClassVar[int]
+    TEXT_FIELD_NUMBER: _ClassVar[int]
+    KEPT_UNIX_MS_FIELD_NUMBER: _ClassVar[int]
+    key: str
+    attempt: int
+    host: str
+    text: str
+    kept_unix_ms: int
+    def __init__(self, key: _Optional[str] = ..., attempt: _Optional[int] = ..., host: _Optional[str] = ..., text: _Optional[str] = ..., kept_unix_ms: _Optional[int] = ...) -> None: ...
+
+class GetOutputRequest(_message.Message):
+    __slots__ = ("name",)
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    def __init__(self, name: _Optional[str] = ...) -> None: ...
+
+class GetOutputResponse(_message.Message):
+    __slots__ = ("output", "clock_ms")
+    OUTPUT_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
+    output: KeptOutput
+    clock_ms: int
+    def __init__(self, output: _Optional[_Union[KeptOutput, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class UnlockRequest(_message.Message):
     __slots__ = ("token", "name", "request", "session_id", "agent", "force", "reason", "owner", "succeeded", "stop_ms", "unused", "lost")

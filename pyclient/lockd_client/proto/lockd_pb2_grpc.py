@@ -157,6 +157,16 @@ class LockServiceStub:
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsRequest.SerializeToString,
                 response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsResponse.FromString,
                 _registered_method=True)
+        self.KeepOutput = channel.unary_unary(
+                '/lockd.v1.LockService/KeepOutput',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.KeepOutputRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.KeepOutputResponse.FromString,
+                _registered_method=True)
+        self.GetOutput = channel.unary_unary(
+                '/lockd.v1.LockService/GetOutput',
+                request_serializer=lockd__client_dot_proto_dot_lockd__pb2.GetOutputRequest.SerializeToString,
+                response_deserializer=lockd__client_dot_proto_dot_lockd__pb2.GetOutputResponse.FromString,
+                _registered_method=True)
         self.OpenSession = channel.unary_unary(
                 '/lockd.v1.LockService/OpenSession',
                 request_serializer=lockd__client_dot_proto_dot_lockd__pb2.OpenSessionRequest.SerializeToString,
@@ -395,6 +405,22 @@ class LockServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def KeepOutput(self, request, context):
+        """Stores the end of the output of a scheduled job's failed attempt, until another attempt fails or the job is
+        forgotten. Requires the identity that made the attempt. It is safe to repeat this call.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetOutput(self, request, context):
+        """Returns the output that is kept for a scheduled job. Output can contain secrets, so this requires the lock role for
+        the name.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def OpenSession(self, request, context):
         """Opens a session. A session is one lease that many holds and waiting requests share.
         """
@@ -591,6 +617,16 @@ def add_LockServiceServicer_to_server(servicer, server):
                     servicer.DeclareJobs,
                     request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsRequest.FromString,
                     response_serializer=lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsResponse.SerializeToString,
+            ),
+            'KeepOutput': grpc.unary_unary_rpc_method_handler(
+                    servicer.KeepOutput,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.KeepOutputRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.KeepOutputResponse.SerializeToString,
+            ),
+            'GetOutput': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetOutput,
+                    request_deserializer=lockd__client_dot_proto_dot_lockd__pb2.GetOutputRequest.FromString,
+                    response_serializer=lockd__client_dot_proto_dot_lockd__pb2.GetOutputResponse.SerializeToString,
             ),
             'OpenSession': grpc.unary_unary_rpc_method_handler(
                     servicer.OpenSession,
@@ -1251,6 +1287,60 @@ class LockService:
             '/lockd.v1.LockService/DeclareJobs',
             lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsRequest.SerializeToString,
             lockd__client_dot_proto_dot_lockd__pb2.DeclareJobsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def KeepOutput(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/KeepOutput',
+            lockd__client_dot_proto_dot_lockd__pb2.KeepOutputRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.KeepOutputResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetOutput(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/lockd.v1.LockService/GetOutput',
+            lockd__client_dot_proto_dot_lockd__pb2.GetOutputRequest.SerializeToString,
+            lockd__client_dot_proto_dot_lockd__pb2.GetOutputResponse.FromString,
             options,
             channel_credentials,
             insecure,

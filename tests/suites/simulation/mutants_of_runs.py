@@ -198,6 +198,32 @@ def a_cancellation_is_undone_silently() -> Off:
         yield
 
 
+@contextlib.contextmanager
+def output_outlives_the_next_failure() -> Off:
+    """A job shows an old traceback for a failure that has printed another."""
+
+    def keeping(state: State, run: Run) -> None:
+        if job := state.jobs.get(run.name):
+            jobs._update(state, replace(job, failure=run), run)
+
+    with patch.object(jobs, "fail", keeping):
+        yield
+
+
+@contextlib.contextmanager
+def a_withdrawn_schedule_stays_expected() -> Off:
+    """A run that a withdrawn scheduler has declared makes the job overdue."""
+    with patch.object(jobs, "WITHDRAWN_SCHEDULES", VERSION + 1):
+        yield
+
+
+@contextlib.contextmanager
+def forgotten_runs_count_as_missed() -> Off:
+    """A job does not know that one of its records was forgotten."""
+    with patch.object(jobs, "note_lost_records", lambda _state, _name, _unix_ms: None):
+        yield
+
+
 RUNS = {
     "expired-hold-succeeds": (an_expired_hold_records_success, 3),
     "success-in-two-steps": (success_takes_two_steps, 3),
@@ -215,5 +241,8 @@ RUNS = {
     "manual-run-obeys-pause": (a_run_by_hand_obeys_a_pause, 3),
     "anyone-undoes-cancel": (anyone_undoes_a_cancellation, 3),
     "cancel-undone-silently": (a_cancellation_is_undone_silently, 3),
+    "output-outlives-failure": (output_outlives_the_next_failure, 3),
+    "withdrawn-schedule-stays": (a_withdrawn_schedule_stays_expected, 3),
+    "forgotten-runs-missed": (forgotten_runs_count_as_missed, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

@@ -154,6 +154,7 @@ class RunOperator(SimClient):
             if rng.random() < 0.5:
                 await self._ask("DeclareJobs", pb.DeclareJobsRequest(jobs=map(self._declaration, (BRIEF, DECLARED))))
                 await self._run_around_a_pause()
+            await self._keep_output()
         self.threads = 0
         self.is_done = True
 
@@ -170,6 +171,21 @@ class RunOperator(SimClient):
             answer = await self._send("Lock", pb.LockRequest(name=DECLARED, ttl_ms=2_000, **period))
             if isinstance(answer, Answer) and answer.message.outcome == pb.GRANTED:
                 await self._send("Unlock", pb.UnlockRequest(token=answer.message.token))
+
+    async def _keep_output(self) -> None:
+        """Sends output for the latest attempts of the jobs, and checks that what is kept belongs to its attempt."""
+        page = await self._ask_once("ListPeriodicJobs", pb.ListPeriodicJobsRequest())
+        for job in page.message.jobs if page else ():
+            run = self._rng.choice((job.last_attempt, job.last_failure))
+            if run.attempts:
+                text = f"{job.name} {run.key} {run.attempts}"
+                ask = pb.KeepOutputRequest(name=job.name, key=run.key, attempt=run.attempts, host="host", text=text)
+                await self._ask_once("KeepOutput", ask)
+            found = await self._ask_once("GetOutput", pb.GetOutputRequest(name=job.name))
+            if found and (kept := found.message.output).attempt:
+                self._referee.counts["outputs read"] += 1
+                if kept.text != f"{job.name} {kept.key} {kept.attempt}":
+                    raise Violation(f"attempt {kept.attempt} of {job.name} {kept.key} has the output {kept.text!r}")
 
     def _declaration(self, name: str) -> pb.JobDeclaration:
         rng = self._rng

@@ -76,6 +76,12 @@ type LockServiceClient interface {
 	// Makes scheduled jobs known before they run, so that they are listed, can be paused and can become overdue. A job
 	// that exists gets the new schedule or allowance, if either has changed. It is safe to repeat this call.
 	DeclareJobs(ctx context.Context, in *DeclareJobsRequest, opts ...grpc.CallOption) (*DeclareJobsResponse, error)
+	// Stores the end of the output of a scheduled job's failed attempt, until another attempt fails or the job is
+	// forgotten. Requires the identity that made the attempt. It is safe to repeat this call.
+	KeepOutput(ctx context.Context, in *KeepOutputRequest, opts ...grpc.CallOption) (*KeepOutputResponse, error)
+	// Returns the output that is kept for a scheduled job. Output can contain secrets, so this requires the lock role for
+	// the name.
+	GetOutput(ctx context.Context, in *GetOutputRequest, opts ...grpc.CallOption) (*GetOutputResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
@@ -313,6 +319,24 @@ func (c *lockServiceClient) DeclareJobs(ctx context.Context, in *DeclareJobsRequ
 	return out, nil
 }
 
+func (c *lockServiceClient) KeepOutput(ctx context.Context, in *KeepOutputRequest, opts ...grpc.CallOption) (*KeepOutputResponse, error) {
+	out := new(KeepOutputResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/KeepOutput", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *lockServiceClient) GetOutput(ctx context.Context, in *GetOutputRequest, opts ...grpc.CallOption) (*GetOutputResponse, error) {
+	out := new(GetOutputResponse)
+	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/GetOutput", in, out, opts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *lockServiceClient) OpenSession(ctx context.Context, in *OpenSessionRequest, opts ...grpc.CallOption) (*OpenSessionResponse, error) {
 	out := new(OpenSessionResponse)
 	err := c.cc.Invoke(ctx, "/lockd.v1.LockService/OpenSession", in, out, opts...)
@@ -520,6 +544,12 @@ type LockServiceServer interface {
 	// Makes scheduled jobs known before they run, so that they are listed, can be paused and can become overdue. A job
 	// that exists gets the new schedule or allowance, if either has changed. It is safe to repeat this call.
 	DeclareJobs(context.Context, *DeclareJobsRequest) (*DeclareJobsResponse, error)
+	// Stores the end of the output of a scheduled job's failed attempt, until another attempt fails or the job is
+	// forgotten. Requires the identity that made the attempt. It is safe to repeat this call.
+	KeepOutput(context.Context, *KeepOutputRequest) (*KeepOutputResponse, error)
+	// Returns the output that is kept for a scheduled job. Output can contain secrets, so this requires the lock role for
+	// the name.
+	GetOutput(context.Context, *GetOutputRequest) (*GetOutputResponse, error)
 	// Opens a session. A session is one lease that many holds and waiting requests share.
 	OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error)
 	// Extends a session's lease to its full TTL.
@@ -621,6 +651,12 @@ func (UnimplementedLockServiceServer) ResumeJob(context.Context, *ResumeJobReque
 }
 func (UnimplementedLockServiceServer) DeclareJobs(context.Context, *DeclareJobsRequest) (*DeclareJobsResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method DeclareJobs not implemented")
+}
+func (UnimplementedLockServiceServer) KeepOutput(context.Context, *KeepOutputRequest) (*KeepOutputResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method KeepOutput not implemented")
+}
+func (UnimplementedLockServiceServer) GetOutput(context.Context, *GetOutputRequest) (*GetOutputResponse, error) {
+	return nil, status.Errorf(codes.Unimplemented, "method GetOutput not implemented")
 }
 func (UnimplementedLockServiceServer) OpenSession(context.Context, *OpenSessionRequest) (*OpenSessionResponse, error) {
 	return nil, status.Errorf(codes.Unimplemented, "method OpenSession not implemented")
@@ -1064,6 +1100,42 @@ func _LockService_DeclareJobs_Handler(srv interface{}, ctx context.Context, dec 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _LockService_KeepOutput_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(KeepOutputRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).KeepOutput(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/KeepOutput",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).KeepOutput(ctx, req.(*KeepOutputRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _LockService_GetOutput_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetOutputRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LockServiceServer).GetOutput(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: "/lockd.v1.LockService/GetOutput",
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LockServiceServer).GetOutput(ctx, req.(*GetOutputRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _LockService_OpenSession_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(OpenSessionRequest)
 	if err := dec(in); err != nil {
@@ -1364,6 +1436,14 @@ var _LockService_serviceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeclareJobs",
 			Handler:    _LockService_DeclareJobs_Handler,
+		},
+		{
+			MethodName: "KeepOutput",
+			Handler:    _LockService_KeepOutput_Handler,
+		},
+		{
+			MethodName: "GetOutput",
+			Handler:    _LockService_GetOutput_Handler,
 		},
 		{
 			MethodName: "OpenSession",

@@ -91,6 +91,12 @@ module Lockd
         # Makes scheduled jobs known before they run, so that they are listed, can be paused and can become overdue. A job
         # that exists gets the new schedule or allowance, if either has changed. It is safe to repeat this call.
         rpc :DeclareJobs, ::Lockd::V1::DeclareJobsRequest, ::Lockd::V1::DeclareJobsResponse
+        # Stores the end of the output of a scheduled job's failed attempt, until another attempt fails or the job is
+        # forgotten. Requires the identity that made the attempt. It is safe to repeat this call.
+        rpc :KeepOutput, ::Lockd::V1::KeepOutputRequest, ::Lockd::V1::KeepOutputResponse
+        # Returns the output that is kept for a scheduled job. Output can contain secrets, so this requires the lock role for
+        # the name.
+        rpc :GetOutput, ::Lockd::V1::GetOutputRequest, ::Lockd::V1::GetOutputResponse
         # Opens a session. A session is one lease that many holds and waiting requests share.
         rpc :OpenSession, ::Lockd::V1::OpenSessionRequest, ::Lockd::V1::OpenSessionResponse
         # Extends a session's lease to its full TTL.
