@@ -118,7 +118,6 @@ class Scheduler:
         turn = Turn(due, self._services, extra_run=extra_run)
         self._turns.add(turn)
         turn.task.add_done_callback(lambda _: self._turns.remove(turn))
-        turn.task.add_done_callback(lambda _: self._timetable.note_end(due.job))
         return turn
 
     def _stop(self, number: int) -> None:
@@ -170,6 +169,7 @@ class Scheduler:
         self._log.say(f"loaded {counted(len(crontab.jobs), 'job')} from {self._file}")
         before = self._timetable.jobs
         self._carry_out(self._timetable.replace(crontab.jobs, unix_time()))
+        self._declarer.note_load()
         removed = before.keys() - self._timetable.jobs.keys()
         for name in sorted(removed):
             forget = self._services.suggest("runs forget", name, "--job")

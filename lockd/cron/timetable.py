@@ -36,7 +36,6 @@ class _Entry:
     earlier: Occurrence | None
     """The last scheduled time before the job was loaded. It is cleared once `catch_up()` has dealt with it."""
     started: Occurrence | None = None
-    is_declared: bool = False
 
 
 class Timetable:
@@ -50,6 +49,11 @@ class Timetable:
     @property
     def jobs(self) -> dict[str, CrontabJob]:
         return {name: entry.job for name, entry in self._entries.items()}
+
+    @property
+    def upcoming(self) -> dict[str, Due]:
+        """The next run of each job, by its name."""
+        return {name: Due(entry.job, entry.next) for name, entry in self._entries.items()}
 
     @property
     def undecided(self) -> list[str]:
@@ -67,28 +71,11 @@ class Timetable:
         for job in jobs:
             entry, schedule = before.get(job.name), job.schedule
             if entry and (entry.job.schedule.fields, entry.job.schedule.zone) == (schedule.fields, schedule.zone):
-                entry.is_declared &= _declared_part(entry.job) == _declared_part(job)
                 entry.job = job
             else:
                 entry = _Entry(job, schedule.next(int(now)), earlier=schedule.latest(int(now)))
                 yield Note(job, f"next due at {entry.next.key} ({schedule.label})")
             self._entries[job.name] = entry
-
-    def take_undeclared(self) -> list[Due]:
-        """Returns the next run of each job that the cluster must be told about, and counts that as done."""
-        entries = [entry for entry in self._entries.values() if not entry.is_declared]
-        for entry in entries:
-            entry.is_declared = True
-        return [Due(entry.job, entry.next) for entry in entries]
-
-    def declare_again(self, names: Iterable[str]) -> None:
-        for entry in filter(None, map(self._entries.get, names)):
-            entry.is_declared = False
-
-    def note_end(self, job: CrontabJob) -> None:
-        """Declares a job again if it was edited during a turn, whose request gave the cluster the old schedule."""
-        if (entry := self._entries.get(job.name)) and _declared_part(entry.job) != _declared_part(job):
-            entry.is_declared = False
 
     def advance(self, now: float, *, has_new_zone: bool = False) -> Iterator[Due | Note]:
         """Yields the runs that have become due since the last call, and a note for those that are too old."""
@@ -147,10 +134,6 @@ class Timetable:
         elif entry.started != time:
             age, what = duration(now - time.moment), "has not succeeded" if last.key == time.key else "was missed"
             yield Note(job, f"{time.key} is not caught up on, because it is {age} old. It {what}")
-
-
-def _declared_part(job: CrontabJob) -> tuple[str, float | None]:
-    return job.schedule.label, job.options.overdue_after
 
 
 def _settles(success: RunRecord, job: CrontabJob, time: Occurrence) -> bool:

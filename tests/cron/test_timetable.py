@@ -7,7 +7,6 @@ import pytest
 
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.timetable import Due, Timetable
-from lockd.run.options import RunOptions
 from lockd_client import Intervention, PeriodicJob, RunRecord
 from lockd_client._schedules.cron import checked_cron
 from tests.cron.schedulers import unix
@@ -142,21 +141,3 @@ def test_time_within_a_pause_is_not_caught_up_on_even_if_no_host_asked_for_it(un
     paused = replace(known("0 4 * * *", "01T04:00"), pause=pause)
     (said,) = told(loaded("0 4 * * *", "02T04:05").catch_up(["a"], [paused], at("02T04:05")))
     assert said.startswith(expected)
-
-
-def test_job_is_declared_once_and_again_only_if_its_schedule_or_allowance_changes():
-    timetable = loaded("0 4 * * *", "01T03:00")
-    assert told(timetable.take_undeclared()) == ["start 2024-01-01T04:00"]
-    list(timetable.replace([job("0 4 * * *", "edited")], at("01T03:00")))
-    assert timetable.take_undeclared() == []
-    options = RunOptions(cron="0 4 * * *", overdue_after=60)
-    list(timetable.replace([replace(job("0 4 * * *"), options=options)], at("01T03:00")))
-    assert len(timetable.take_undeclared()) == 1
-
-
-@pytest.mark.parametrize(("expression", "count"), [("0 4 * * *", 0), ("0 5 * * *", 1)])
-def test_job_is_declared_again_after_a_turn_with_its_old_schedule(expression, count):
-    timetable = loaded("0 4 * * *", "01T03:00")
-    timetable.take_undeclared()
-    timetable.note_end(job(expression))
-    assert len(timetable.take_undeclared()) == count
