@@ -130,7 +130,8 @@ def check(page: Page) -> None:
     assert not found.violations_count, found.generate_report()
     page.emulate_media(color_scheme="dark")
     only_colours = "{runOnly: ['cat.color'], rules: {'color-contrast-enhanced': {enabled: false}}}"
-    assert page.evaluate(f"axe.run({only_colours}).then(found => found.violations)") == []
+    violations = page.evaluate(f"axe.run({only_colours}).then(found => found.violations)")
+    assert not violations, violations
     assert fits(page)
     assert not (words := split_words(page)), f"{page.url} breaks these words: {words}"
 

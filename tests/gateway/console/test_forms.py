@@ -246,6 +246,7 @@ def test_page_says_that_its_data_is_old_while_a_response_is_late(page: Page) -> 
     send = hold_back(page, "**/v1/diagnosis")
     expect(page.locator("#trouble")).to_contain_text("The data shown is")
     expect(page.locator("#health")).to_be_hidden()
+    check(page)
     send()
     expect(page.locator("#trouble")).to_be_hidden()
     expect(page.locator("#health")).to_be_visible()
