@@ -35,6 +35,11 @@ from lockd.serving.refusals import Refusals
 
 ROLES = ("follower", "candidate", "leader", "joining")
 
+_HOLD_HELP = (
+    "Time for which locks were held, by lock name template. A takeover continues a hold. "
+    "This is not the duration of a job: see lockd_periodic_job_latest_duration_seconds."
+)
+
 _LOCKS: tuple[tuple[str, str, Callable[[State], int]], ...] = (
     ("locks_held", "Holds in the cluster. One hold may cover several lock names.", lambda state: len(state.holds)),
     ("waiters", "Requests waiting for a lock in the cluster.", lambda state: len(state.waiters)),
@@ -225,7 +230,7 @@ class NodeCollector(Collector):
     def _times(self) -> Iterator[Metric]:
         for name, help, times in (
             ("wait", "Time from a request to its grant, by lock name template.", self._sources.locks.waits),
-            ("hold", "Time for which locks were held, by lock name template.", self._sources.locks.holds),
+            ("hold", _HOLD_HELP, self._sources.locks.holds),
         ):
             visible = {
                 template: durations for template, durations in times.items() if self._can_see(fixed_prefix(template))

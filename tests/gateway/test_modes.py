@@ -54,7 +54,7 @@ def test_semaphore_tree_lock_and_lock_handover_calls_over_http_appear_in_the_met
         assert (found.value("lockd_trees_held"), found.value("lockd_holds_asked")) == (1, 1)
         assert found.by("lockd_holds_replaced_total", "how") == {"converted": 1, "taken_over": 1}
         assert found.value("lockd_lock_events_total", event="asked") == 1
-        assert found.value("lockd_lock_hold_seconds_count", name="gpu/*") == 2, "an ask does not end a hold"
+        assert found.value("lockd_lock_hold_seconds_count", name="gpu/*") == 1, "only the conversion ends a hold"
         assert found.value("lockd_calls_total", method="TakeOver", outcome="GRANTED") == 1
         await post(http, "unlock", token=held["token"])
         assert (await waiting)["acquired"]
