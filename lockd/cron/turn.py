@@ -16,6 +16,7 @@ from lockd.cron.job_run import JobRun, describe_exit
 from lockd.cron.log import Log
 from lockd.cron.spawning import Request, Spawner
 from lockd.cron.timetable import Due
+from lockd.history.schedulers import SCHEDULER_AGENT
 from lockd.run.descriptions import describe_attempt, describe_pause
 from lockd.run.options import option_name
 from lockd.supervision.child import exit_code
@@ -165,6 +166,7 @@ class Turn:
             owner=options.owner,
             reason=self._reason,
             run=run,
+            agent_prefix=SCHEDULER_AGENT,
             outlasts_outages=bool(options.wait),
             needs_contact=False,
         )

@@ -7,6 +7,7 @@ from google.protobuf.message import DecodeError
 from msgspec.structs import asdict
 
 from lockd.history.records import STORED_ENDS, STORED_MODES, TIMES, Changes, encode_time, number_key, row_key
+from lockd.history.schedulers import RUN_BY_ANOTHER, SCHEDULER_AGENT
 from lockd.machine.commands import Mode, Want
 from lockd.machine.outcomes import Ended, Event, EventKind
 from lockd.machine.tables import Hold
@@ -112,6 +113,12 @@ def _stored_row(ended: Ended) -> pb.Past:
         stored.slots.extend(pb.Slots(**slots._asdict()) for slots in row.slots)
     if row.once:
         stored.run_key, stored.succeeded = row.once.key, ended.succeeded
+        if isinstance(row, Hold):
+            stored.by_scheduler = row.agent.startswith(SCHEDULER_AGENT)
+        else:
+            stored.stood_by = bool(row.once.period_ms or row.schedule) and event.reason in RUN_BY_ANOTHER
+    if ended.run and ended.run.failure:
+        stored.failure, stored.failure_code = ended.run.failure.value, ended.run.failure_code
     if isinstance(row, Hold):
         stored.replaces, stored.replaced_by, stored.run_attempt = row.replaces, event.replaced_by, row.run_attempt
         if row.asked:

@@ -36,6 +36,9 @@ ROWS_PER_STEP = 100
 EXAMINED_MAX = 5_000
 """The maximum number of rows, and of held locks, that one page examines, including those that are filtered out."""
 
+LOOK_BACK_MAX = 1_000
+"""The scheduler's holds are sought among this many rows before a run's own. Beyond that, the run is shown without."""
+
 PAGE_BYTES = 512 * 1024
 
 
@@ -50,6 +53,8 @@ class HistoryQuery:
     from_wall_ms: int = 0
     until_wall_ms: int = 0
     """Rows that ended before `from_wall_ms` or began after `until_wall_ms` are left out. 0 disables a limit."""
+    is_condensed: bool = False
+    """Whether each attempt at a scheduled job has one row, without those of its standbys and of its scheduler."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -90,6 +95,15 @@ class HistoryRow:
     run_attempt: int = 0
     succeeded: bool = False
     pause_ms: int = 0
+    failure: int = 0
+    """The value of the state machine's Failure, or 0."""
+    failure_code: int = 0
+    stood_by: bool = False
+    by_scheduler: bool = False
+    merged_tokens: tuple[int, ...] = ()
+    """The fencing tokens of the scheduler's holds that this row includes, oldest first."""
+    taken_over_ms: int = 0
+    """The time at which `token` was granted, if the row includes earlier holds."""
 
     @property
     def size(self) -> int:
@@ -173,17 +187,20 @@ class _PageReader:
 
     def step(self) -> bool:
         """Reads the next rows, and returns False when the page is complete."""
-        for cursor, row in islice(self._stream, ROWS_PER_STEP):
+        step_end = self._examined + ROWS_PER_STEP
+        for cursor, row in self._stream:
             if self._end and cursor > self._end:
                 break
             self._examined += 1
+            if row and self._query.is_condensed:
+                row = None if self._is_redundant(row) else self._with_scheduler(row)
             if row and self._matches(row := self._completed(row)):
                 self._rows.append(row)
                 self._size += row.size
             if self._is_full:
                 self._next = cursor
                 return False
-            if self._examined % ROWS_PER_STEP == 0:
+            if self._examined >= step_end:
                 return True
         self._next = self._end
         return False
@@ -203,6 +220,35 @@ class _PageReader:
 
     def _matches(self, row: HistoryRow) -> bool:
         return not self._query.until_wall_ms or row.began_wall_ms <= self._query.until_wall_ms
+
+    def _is_redundant(self, row: HistoryRow) -> bool:
+        """Returns whether another row tells what became of this row's run."""
+        if row.stood_by or (row.by_scheduler and row.replaced_by):
+            return True
+        # A run that may overlap also holds a lock for its key, and so is listed under two names.
+        job_name = row.wants[0].name
+        is_second_name = bool(row.run_key) and row.cursor.name != job_name
+        return is_second_name and not self._query.name and job_name.startswith(self._query.prefix)
+
+    def _with_scheduler(self, row: HistoryRow) -> HistoryRow:
+        """Extends a run's hold back to the scheduler's grant, wherever the page ends."""
+        if not (row.run_key and row.replaces):
+            return row
+        older = self._view.scan(ROWS + row.cursor.name.encode() + b"\0", row.cursor.key + b"\0")
+        for key, data in islice(older, LOOK_BACK_MAX):
+            self._examined += 1
+            earlier = self._decoded(Cursor.of_key(key), data)
+            if earlier.token == row.replaces and earlier.by_scheduler:
+                row = replace(
+                    row,
+                    began_ms=earlier.began_ms,
+                    replaces=earlier.replaces,
+                    merged_tokens=(earlier.token, *row.merged_tokens),
+                    taken_over_ms=row.taken_over_ms or row.began_ms,
+                )
+            if not row.replaces or earlier.ended_ms < row.began_ms:
+                break
+        return row
 
     def _ended(self) -> Iterator[tuple[Cursor, HistoryRow | None]]:
         """Yields the stored rows from the start of the page.
@@ -254,16 +300,21 @@ class _PageReader:
             run_attempt=stored.run_attempt,
             succeeded=stored.succeeded,
             pause_ms=stored.pause_ms,
+            failure=stored.failure,
+            failure_code=stored.failure_code,
+            stood_by=stored.stood_by,
+            by_scheduler=stored.by_scheduler,
             ended_wall_ms=self._wall(stored.ended_ms),
         )
 
     def _completed(self, row: HistoryRow) -> HistoryRow:
-        asked_ms = self._view.number(WAITS, row.token, row.began_ms) if row.token else row.began_ms
+        tokens = (*row.merged_tokens, row.token)
+        asked_ms = self._view.number(WAITS, tokens[0], row.began_ms) if row.token else row.began_ms
         return replace(
             row,
             waited_ms=row.began_ms - asked_ms + self._downtime.between(asked_ms, row.began_ms),
             outage_ms=self._downtime.between(row.began_ms, row.ended_ms if row.end else FOREVER),
-            refused=self._view.number(REFUSED, row.token) if row.token else 0,
+            refused=sum([self._view.number(REFUSED, token) for token in tokens]) if row.token else 0,
             began_wall_ms=self._wall(row.began_ms),
         )
 

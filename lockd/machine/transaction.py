@@ -280,7 +280,8 @@ class Transaction:
             attempts.revert(state, hold)
             hold = replace(hold, once=None, run_attempt=0)  # the history must not show a failed attempt either
         succeeded = hold.once is not None and attempts.end(state, hold, kind, successor, self.unix_ms)
-        self._ended.append(Ended(hold, event, with_session, succeeded))
+        run = state.runs[attempts.run_key(hold)] if hold.once else None
+        self._ended.append(Ended(hold, event, with_session, succeeded, run))
         if has_run:
             self.skip_waiters(hold.wants[0].name)
 

@@ -9,7 +9,7 @@ from lockd.supervision.child import NOT_FOUND
 from lockd.wording import actor, timestamp
 
 if TYPE_CHECKING:
-    from lockd_client import Asked, Intervention, PeriodicJob, RunRecord
+    from lockd_client import Asked, HistoryEntry, Intervention, PeriodicJob, RunRecord
 
 _WHY_NOT_STARTED = {NOT_FOUND: "command missing", os.EX_USAGE: "redirection refused"}
 """The exit codes with which `lockd run` records that it has not started a scheduled job."""
@@ -27,11 +27,12 @@ def signal_name(number: int) -> str:
 def describe_failure(record: RunRecord) -> str:
     """Returns why the last attempt failed, such as `exit code 3`, or an empty string if that is not known."""
     if record.paused and record.state == "failed":
-        return f"{_cause(record) or 'failed'}; retry skipped, {describe_pause(record.paused)}"
-    return _describe_intervention(record) if record.cancelled or record.paused else _cause(record)
+        return f"{describe_cause(record) or 'failed'}; retry skipped, {describe_pause(record.paused)}"
+    return _describe_intervention(record) if record.cancelled or record.paused else describe_cause(record)
 
 
-def _cause(record: RunRecord) -> str:
+def describe_cause(record: RunRecord | HistoryEntry) -> str:
+    """Returns the recorded cause of a failure, or an empty string."""
     code = record.failure_code
     descriptions = {
         None: "",
@@ -77,7 +78,7 @@ def describe_attempt(record: RunRecord) -> str:
 
 def _describe_last_attempt(record: RunRecord) -> str:
     state = "has been running since" if record.running else f"{state_of(record)} at"
-    why = f" ({_cause(record)})" if record.failure else ""
+    why = f" ({describe_cause(record)})" if record.failure else ""
     return f"attempt {record.attempts} by {escaped(record.owner) or 'an unnamed owner'} {state} {time_of(record)}{why}"
 
 

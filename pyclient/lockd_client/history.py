@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from typing import SupportsFloat
 
 from lockd_client._arguments import build, unix_milliseconds, wrong_type
-from lockd_client._rpc import methods, translate
+from lockd_client._rpc import methods, runs, translate
 from lockd_client._rpc.calls import PAGE, Call, Flow
 from lockd_client.errors import InvalidArgument
 from lockd_client.proto import lockd_pb2
+from lockd_client.runs import FailureCause
 from lockd_client.values import Asked, EventKind, Mode
 
 
@@ -45,6 +46,8 @@ class HistoryEntry:
         attempt: Which attempt at that run this hold was, counting from 1, or 0 for a wait.
         succeeded: Whether the run had succeeded when this hold ended.
         pause: For how many seconds the job was paused, if `end` is `PAUSED`.
+        failure: Why the attempt had failed when this hold ended, as in `RunRecord`, or None.
+        failure_code: The exit code or the number of the signal, or 0.
     """
 
     name: str
@@ -74,6 +77,8 @@ class HistoryEntry:
     attempt: int = 0
     succeeded: bool = False
     pause: float = 0.0
+    failure: FailureCause | None = None
+    failure_code: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +98,7 @@ class History:
     news_age: float
 
 
-def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow[History]:
+def read(name: str, prefix: str, limit: int, since: float, until: float, *, condensed: bool = False) -> Flow[History]:
     """Fetches pages of history until it has `limit` entries or there are no more."""
     if not isinstance(limit, SupportsFloat):
         raise wrong_type("limit", "an int", limit)
@@ -112,6 +117,7 @@ def read(name: str, prefix: str, limit: int, since: float, until: float) -> Flow
             limit=min(PAGE, limit - len(entries)),
             from_unix_ms=unix_milliseconds(since, "since"),
             until_unix_ms=unix_milliseconds(until, "until"),
+            condensed=condensed,
         )
         answer: lockd_pb2.HistoryResponse = yield Call(methods.HISTORY, message)
         entries += tuple(_entries(answer))
@@ -167,4 +173,6 @@ def _entries(answer: lockd_pb2.HistoryResponse) -> Iterable[HistoryEntry]:
             attempt=entry.run_attempt,
             succeeded=entry.succeeded,
             pause=entry.pause_ms / 1000,
+            failure=runs.CAUSES.get(entry.failure),
+            failure_code=entry.failure_code,
         )

@@ -3,6 +3,7 @@
 import math
 import sys
 from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 import click
@@ -23,7 +24,7 @@ from lockd.cli.output.text import CUT, aligned, duration, local_time
 from lockd.cli.params import NAME
 from lockd.cli.periods import PointInTime
 from lockd.escape import escaped
-from lockd.run.descriptions import describe_asker
+from lockd.run.descriptions import describe_asker, describe_cause
 from lockd.wording import actor
 
 if TYPE_CHECKING:
@@ -72,6 +73,8 @@ def history_command(
     Requests that waited without getting the lock are included, and so are cancellations and pauses, and who undid
     them. A tree lock is found under its prefix.
 
+    Each attempt at a scheduled job has one row, and the hosts that only stood by have none. JSON has every record.
+
     The newest entries come first. With --prefix, or without NAME, they are grouped by lock name.
 
     WHEN is a duration before now (90m, 2h, 3d), a time of day (03:00), or a date and time ("2026-12-31 03:00").
@@ -90,10 +93,11 @@ def history_command(
         exits.fail("--at and --since cannot be combined", exits.USAGE)
     begin, end = (moment, moment) if moment is not None else (since or 0, math.inf)
     with connected(cluster) as client:
+        read = partial(_read, client, limit=limit + 1, since=begin, until=end, condensed=output != "json")
         if name and not prefix:
-            found = client.history(name, limit=limit + 1, since=begin, until=end)
+            found = read(name, "")
         else:
-            found = _by_prefix(client, name or "", limit + 1, begin, end)
+            found = _joined([read("", each) for each in visible_prefixes_with_note(client, name or "")])
     if len(found.entries) > limit:  # The extra entry only shows that there are more.
         found = replace(found, entries=found.entries[:limit], is_whole=False)
     if not found.entries:
@@ -119,16 +123,23 @@ def history_command(
         print_stderr(SHORTENED)
 
 
-def _by_prefix(client: LockdClient, prefix: str, limit: int, since: float, until: float) -> History:
-    """Returns the history of all locks under a prefix that the caller may see, sorted by name."""
-    first, *others = (
-        client.history(prefix=each, limit=limit, since=since, until=until)
-        for each in visible_prefixes_with_note(client, prefix)
+def _read(
+    client: LockdClient, name: str, prefix: str, *, limit: int, since: float, until: float, condensed: bool
+) -> History:
+    from lockd_client import history
+
+    flow = history.read(name, prefix, limit, since, until, condensed=condensed)
+    return client._transport.run(flow)  # noqa: SLF001 - the client's own method returns every record
+
+
+def _joined(parts: list[History]) -> History:
+    """Joins the histories of several prefixes."""
+    return replace(
+        parts[0],
+        entries=tuple(entry for part in parts for entry in part.entries),
+        is_whole=all(part.is_whole for part in parts),
+        complete_since=max(part.complete_since or 0 for part in parts) or None,
     )
-    entries = first.entries + tuple(entry for other in others for entry in other.entries)
-    is_whole = len(entries) <= limit and all(each.is_whole for each in (first, *others))
-    complete_since = max(each.complete_since or 0 for each in (first, *others)) or None
-    return replace(first, entries=entries[:limit], is_whole=is_whole, complete_since=complete_since)
 
 
 def _content(found: History) -> dict[str, object]:
@@ -183,8 +194,13 @@ def _describe_end(each: HistoryEntry) -> str:
     word = str(each.end).lower()
     if each.succeeded and word == "released":
         return "succeeded"
+    cause = describe_cause(each)
+    if cause and word == "released":
+        return f"failed: {cause}"
     if each.by or each.by_identity:
         word += f" by {escaped(actor(each.by, each.by_identity))}"
     if each.key:
         word += " after success" if each.succeeded else " without success"
+    if cause and each.failure != "broken":
+        word += f" ({cause})"
     return f"{word}: {escaped(each.why)}" if each.why else word

@@ -61,6 +61,7 @@ def _query(message: pb.HistoryRequest) -> HistoryQuery:
         limit=paging.page_size(message.limit),
         from_wall_ms=message.from_unix_ms,
         until_wall_ms=message.until_unix_ms,
+        is_condensed=message.condensed,
     )
 
 
@@ -106,6 +107,9 @@ def _entry(row: HistoryRow, may_see: Callable[[str], bool]) -> pb.HistoryEntry:
         run_attempt=row.run_attempt,
         succeeded=row.succeeded,
         pause_ms=row.pause_ms,
+        failure=pb.Failure.Name(row.failure),
+        failure_code=row.failure_code,
+        taken_over_ms=row.taken_over_ms,
         ended_ms=row.ended_ms,
         ended_unix_ms=row.ended_wall_ms,
         end=translate.EVENT_KINDS[row.end] if row.end else pb.EVENT_UNSPECIFIED,

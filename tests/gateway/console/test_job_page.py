@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Page, expect
 
+from lockd.history.schedulers import SCHEDULER_AGENT
 from tests.gateway.console.browsing import ODD_NAMES, PHONE, PRESENTATION, Nodes, check, fill, lose_response, press, row
 from tests.support.eventually import TIMEOUT_S, eventually
 
@@ -199,7 +200,7 @@ def test_dialog_that_cancels_a_run_warns_that_a_later_one_is_waiting(page: Page,
 
 
 @PRESENTATION
-def test_pages_that_leave_out_a_standby_say_so_and_its_wait_can_be_opened(page: Page, node: Nodes, client: Any):
+def test_pages_that_leave_out_a_standby_say_so(page: Page, node: Nodes, client: Any):
     token = start(node, "04:00", **DAILY)["token"]
     with ThreadPoolExecutor(1) as pool:
         wait_in_line(node, client, pool, "04:00", owner="cron@web2", **DAILY)
@@ -208,8 +209,23 @@ def test_pages_that_leave_out_a_standby_say_so_and_its_wait_can_be_opened(page: 
             expect(page.locator("#standbys")).to_contain_text(re.compile(r"leaves out \d+ waits? of standby hosts"))
         node.post("unlock", token=token, succeeded=True)
     page.goto(f"/ui/lock?name={JOB}")
-    page.locator("#history tr", has_text="cron@web2").first.get_by_role("link").click()
-    expect(page.locator("#blockers")).to_contain_text("cron@web1")
+    expect(page.locator("#history tr").first).to_contain_text(re.compile("cron@web1.*succeeded"))
+
+
+@PRESENTATION
+def test_history_gives_a_schedulers_run_one_row_that_leads_to_its_hold(page: Page, node: Nodes, client: Any):
+    name = "ops/condensed"
+    token = start(node, "04:00", name=name, agent=f"{SCHEDULER_AGENT}1", **DAILY)["token"]
+    ticket = node.post("take-over", token=token, agent=SCHEDULER_AGENT, ttlMs=DAY_MS)["token"]
+    token = node.post("take-over", token=ticket, owner="run@web1", ttlMs=DAY_MS)["token"]
+    node.post("renew", token=token, failure="FAILURE_EXIT_CODE", failureCode=3)
+    node.post("unlock", token=token)
+    client.forget_job(name)
+    client.forget_run(name, "04:00")
+    page.goto(f"/ui/lock?name={name}")
+    expect(page.locator("#history tr")).to_have_text([re.compile("run@web1.*failed: exit code 3.*run 04:00")])
+    page.locator("#history").get_by_role("link").click()
+    expect(page.get_by_role("region", name="Details")).to_contain_text(f"run@web1 held {name}")
 
 
 @PRESENTATION

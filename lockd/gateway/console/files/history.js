@@ -5,6 +5,7 @@ import { byId, cell, h, said, showItems, tableRow } from "./dom.js";
 import { pager } from "./forms.js";
 import { live } from "./frame.js";
 import { modeOf, slotRanges } from "./modes.js";
+import { whyFailed } from "./runs.js";
 import { actor, outcome, timelineOf } from "./spans.js";
 import { briefMoment, duration, plural, preciseDuration } from "./times.js";
 
@@ -68,12 +69,23 @@ function interventionLine(entry) {
   ]);
 }
 
+/** Says how a hold or a wait ended. For an attempt at a run, that is its result. */
+function result(span) {
+  if (!span.key || span.token === "0" || span.end === "EVENT_UNSPECIFIED") return outcome(span);
+  const cause = span.failure !== "FAILURE_BROKEN" && whyFailed(span);
+  const isReleased = span.end === "EVENT_RELEASED";
+  if (span.succeeded) return isReleased ? "succeeded" : ["succeeded, then ", outcome(span)];
+  if (isReleased) return cause ? `failed: ${cause}` : "released without success";
+  return [outcome(span), cause && ` (${cause})`];
+}
+
 function line(entry, byToken) {
   if (entry.end in INTERVENTIONS) return interventionLine(entry);
   const { token, owner, identity, replaces, replacedBy, asked } = entry;
   const [began, waited, outage] = [entry.beganUnixMs, entry.waitedMs, entry.outageMs].map(Number);
   const lasted = entry.end === "EVENT_UNSPECIFIED" ? null : Number(entry.endedMs) - Number(entry.beganMs) + outage;
   const span = { ...entry, kind: token === "0" ? "SPAN_WAIT" : "SPAN_HOLD", durationMs: lasted };
+  const bar = Number(entry.takenOverMs) ? { ...span, beganMs: entry.takenOverMs } : span; // The timeline has every hold.
   const note = (...text) => h("small", {}, text);
   const heading = [
     said(owner || identity || "someone"),
@@ -81,7 +93,7 @@ function line(entry, byToken) {
     entry.reason && note(said(entry.reason)),
   ];
   return tableRow({ key: `${token} ${entry.revision}` }, heading, [
-    cell("Start", began > 0 && h("a", { href: timelineOf(span) }, briefMoment(began, true))),
+    cell("Start", began > 0 && h("a", { href: timelineOf(bar) }, briefMoment(began, true))),
     cell("Held for", token === "0" ? "never granted" : lasted !== null && preciseDuration(lasted)),
     cell("Waited", token === "0" ? preciseDuration(lasted) : waited > 0 && preciseDuration(waited)),
     cell(
@@ -93,7 +105,8 @@ function line(entry, byToken) {
     cell("Token", token !== "0" && token),
     cell(
       "Outcome",
-      replacedBy === "0" ? outcome(span) : replacement(entry, replacedBy, byToken.get(replacedBy), "to"),
+      replacedBy === "0" ? result(span) : replacement(entry, replacedBy, byToken.get(replacedBy), "to"),
+      entry.key && note("run ", said(entry.key), entry.runAttempt > 1 && `, attempt ${entry.runAttempt}`),
       entry.refused > 0 && note(`turned ${plural(entry.refused, "attempt", "attempts")} away`),
       outage > 0 && note(`no leader for ${preciseDuration(outage)}`),
       asked && note("asked by ", actor(asked), asked.reason && [": ", said(asked.reason)]),

@@ -76,7 +76,7 @@ export const scan = (path, query, signal) => ask("GET", path, { query, signal, t
 
 /** Returns a page of a lock's holds and unsuccessful waits, newest first, or null if the user cannot see them. */
 export const loadHistory = (name, after, limit) =>
-  unlessRefused([400, 403, 404], ask("GET", "history", { query: { name, after, limit } }));
+  unlessRefused([400, 403, 404], ask("GET", "history", { query: { name, after, limit, condensed: true } }));
 
 const PAGE_MAX = 1000;
 
