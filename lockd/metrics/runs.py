@@ -36,6 +36,9 @@ def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
     success = _job_gauge(
         "last_success_timestamp_seconds", "When a scheduled job last succeeded, in Unix time, or 0 if it never has."
     )
+    duration = _job_gauge(
+        "latest_duration_seconds", "How long the latest finished attempt of a scheduled job took, whatever its result."
+    )
     groups = in_overdue_order(state), state.job_index.failed, state.job_index.paused(state.scalars.clock_ms)
     names = {name for each in groups for name in islice(filter(can_see, each), JOBS_MAX)}
     for name in sorted(names):
@@ -46,7 +49,9 @@ def jobs(state: State, can_see: Callable[[str], bool]) -> Iterator[Gauge]:
         paused.add_metric([name], status.is_paused)
         due.add_metric([name], job.due_unix_ms / 1000)
         success.add_metric([name], job.success.ended_unix_ms / 1000 if job.success else 0)
-    yield from (overdue, failed, paused, due, success)
+        if (duration_ms := job.latest_duration_ms) is not None:
+            duration.add_metric([name], duration_ms / 1000)
+    yield from (overdue, failed, paused, due, success, duration)
 
 
 def _job_gauge(suffix: str, documentation: str) -> Gauge:

@@ -20,14 +20,18 @@ DAILY = c.Schedule("@daily", DAY_MS)
 
 def turn(host: str, key: str = "monday", **how: Any) -> c.Acquire:
     """Builds the request of a host's scheduler."""
-    how = {"wait_ms": -1, "agent": SCHEDULER_AGENT + host, "schedule": DAILY, "ttl_ms": 1_000} | how
+    how = {"wait_ms": -1, "agent": SCHEDULER_AGENT + host, "schedule": DAILY, "ttl_ms": 1_000, **how}
     return lock("job", once=c.Once(key, DAY_MS), owner=f"{host}:1", **how)
 
 
-def passed_on(machine: Recording, token: int, **how: Any) -> int:
-    outcome = machine.run(take_over(token, **how), at=machine.clock_ms + 10)
+def token_for(machine: Recording, command: c.Command, after_ms: int = 0) -> int:
+    outcome = machine.run(command, at=machine.clock_ms + after_ms)
     assert isinstance(outcome, Granted)
     return outcome.token
+
+
+def passed_on(machine: Recording, token: int, **how: Any) -> int:
+    return token_for(machine, take_over(token, **how), 10)
 
 
 def start_run(machine: Recording, winner: c.Acquire) -> int:
@@ -53,7 +57,8 @@ def record_failure(machine: Recording, token: int, failure: c.Failure, code: int
 
 
 def page(machine: Recording, **fields: Any) -> query.HistoryPage:
-    return asyncio.run(query.read(machine.node.history, HistoryQuery(**{"name": "job", "is_condensed": True} | fields)))
+    fields = {"name": "job", "is_condensed": True, **fields}
+    return asyncio.run(query.read(machine.node.history, HistoryQuery(**fields)))
 
 
 def rows(machine: Recording, **fields: Any) -> list[HistoryRow]:
@@ -115,7 +120,7 @@ def test_scheduler_that_dies_before_it_hands_over_keeps_its_row():
 
 def test_ticket_whose_job_did_not_start_keeps_its_row():
     machine = Recording()
-    ticket = passed_on(machine, machine.run(turn("a")).token, owner="a:1", agent=SCHEDULER_AGENT)
+    ticket = passed_on(machine, token_for(machine, turn("a")), owner="a:1", agent=SCHEDULER_AGENT)
     record_failure(machine, ticket, c.Failure.NOT_STARTED, is_final=False)
     machine.release(ticket)
     (row,) = rows(machine)
@@ -150,7 +155,7 @@ def test_run_counts_the_attempts_that_its_scheduler_turned_away():
 
 def test_takeover_of_a_scheduled_run_between_two_programs_is_shown():
     machine = Recording()
-    ticket = machine.run(turn("dispatcher", agent="thread-1")).token
+    ticket = token_for(machine, turn("dispatcher", agent="thread-1"))
     succeed(machine, passed_on(machine, ticket, owner="worker"))
     assert endings(machine) == [
         ("worker", EventKind.RELEASED, "succeeded"),
@@ -161,7 +166,7 @@ def test_takeover_of_a_scheduled_run_between_two_programs_is_shown():
 
 def test_caller_that_waited_for_the_result_of_unscheduled_work_is_shown():
     machine = Recording()
-    token = machine.run(turn("a", agent="", schedule=None)).token
+    token = token_for(machine, turn("a", agent="", schedule=None))
     machine.entry(turn("b", agent="", schedule=None))
     succeed(machine, token)
     assert endings(machine) == [("b:1", EventKind.LEFT, "done"), ("a:1", EventKind.RELEASED, "succeeded")]

@@ -1,5 +1,7 @@
 """Tests how the histograms of waits and holds count takeovers and conversions."""
 
+from lockd.machine.commands import Command
+from lockd.machine.outcomes import Granted
 from lockd.metrics.locks import LockMetrics
 from lockd.serving.metrics.histogram import Histogram
 from tests.machine.driver import Machine, convert, shared, take_over, unlock
@@ -7,6 +9,12 @@ from tests.machine.driver import Machine, convert, shared, take_over, unlock
 
 def count(histogram: Histogram) -> float:
     return dict(histogram.buckets())["+Inf"]
+
+
+def token_at(machine: Machine, clock_ms: int, command: Command) -> int:
+    outcome = machine.run(command, at=clock_ms)
+    assert isinstance(outcome, Granted)
+    return outcome.token
 
 
 def recorded(machine: Machine) -> LockMetrics:
@@ -18,8 +26,8 @@ def recorded(machine: Machine) -> LockMetrics:
 
 def test_lock_that_is_taken_over_twice_counts_as_one_wait_and_one_hold_of_the_whole_time():
     machine = Machine()
-    ticket = machine.run(take_over(machine.hold("job")), at=250).token
-    token = machine.run(take_over(ticket), at=500).token
+    ticket = token_at(machine, 250, take_over(machine.hold("job")))
+    token = token_at(machine, 500, take_over(ticket))
     assert not recorded(machine).holds
     machine.run(unlock(token), at=1_000)
     metrics = recorded(machine)
@@ -31,8 +39,9 @@ def test_lock_that_is_taken_over_twice_counts_as_one_wait_and_one_hold_of_the_wh
 
 def test_conversion_after_a_takeover_begins_a_new_hold():
     machine = Machine()
-    taken = machine.run(take_over(machine.hold("job")), at=250).token
-    machine.run(unlock(machine.run(convert(taken, shared("job")), at=500).token), at=1_000)
+    taken = token_at(machine, 250, take_over(machine.hold("job")))
+    converted = token_at(machine, 500, convert(taken, shared("job")))
+    machine.run(unlock(converted), at=1_000)
     metrics = recorded(machine)
     assert count(metrics.holds["job"]) == 2
     assert metrics.holds["job"].sum == 1
@@ -40,7 +49,7 @@ def test_conversion_after_a_takeover_begins_a_new_hold():
 
 def test_takeovers_are_forgotten_after_missed_events_and_their_holds_still_count_once():
     machine = Machine()
-    token = machine.run(take_over(machine.hold("job")), at=250).token
+    token = token_at(machine, 250, take_over(machine.hold("job")))
     metrics = recorded(machine)
     machine.hold("in the snapshot")
     metrics.record(machine.entry(unlock(token), at=1_000).events)
