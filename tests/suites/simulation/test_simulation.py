@@ -35,7 +35,8 @@ def test_invariants_hold_in_three_node_simulations() -> None:
         "asked",
     )
     assert min(totals[what] for what in modes) > 0
-    assert min(totals[what] for what in ("runs succeeded", "done", "attempts_exhausted", "cancelled", "paused")) > 0
+    runs = ("runs succeeded", "done", "attempts_exhausted", "cancelled", "paused", "outputs read")
+    assert min(totals[what] for what in runs) > 0
     stops = ("notices", "stops confirmed", "stops unconfirmed", "holders that worked on")
     assert min(totals[what] for what in stops) > 0
     assert min(totals[what] for what in ("Python grants", "releases without waiting")) > 200
