@@ -12,6 +12,8 @@ from lockd_client._rpc.calls import Call
 from lockd_client._rpc.channel_pool import RpcError
 from lockd_client._rpc.methods import Method
 from lockd_client._rpc.retry import AttemptLog, Failure, Repeat
+from lockd_client._rpc.runs import ListedJob as ListedJob
+from lockd_client._rpc.runs import RunCounts as RunCounts
 from lockd_client._sync.responses import read
 from lockd_client.client import LockdClient
 from lockd_client.errors import CallFailed
@@ -97,6 +99,11 @@ def forget_runs(client: LockdClient, prefix: str) -> tuple[int, int]:
 def current_run(client: LockdClient, name: str) -> RunRecord | None:
     """Returns the run that `cancel_run()` would cancel without a key."""
     return client._transport.run(runs.current_run(name))
+
+
+def listed_jobs(client: LockdClient, prefix: str, since: float) -> list[ListedJob]:
+    """Returns the jobs under a prefix. Unless `since` is 0, each has the counts of its runs in that many seconds."""
+    return client._transport.run(runs.listed_jobs(prefix, since))
 
 
 def job(client: LockdClient, name: str) -> PeriodicJob | None:

@@ -1,12 +1,9 @@
 """Implements `lockd runs`, which lists, forgets and cancels runs, and lists and pauses scheduled jobs."""
 
 import math
-import re
 import sys
-import time
-from contextlib import nullcontext, suppress
-from dataclasses import replace
-from datetime import datetime
+from contextlib import nullcontext
+from dataclasses import asdict, replace
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -19,21 +16,20 @@ from lockd.cli.filters import user_at_host, visible_prefixes_with_note
 from lockd.cli.groups import OrderedGroup
 from lockd.cli.options import cluster_options, combined, output_option, yes_option
 from lockd.cli.output.hints import WHY, command_line, note_more, note_wildcard, see
+from lockd.cli.output.jobs import print_counts, print_states
 from lockd.cli.output.locks import SHARED, describe_holder
-from lockd.cli.output.runs import cancel_line, describe_repeating, state_of_job
+from lockd.cli.output.runs import cancel_line, describe_repeating
 from lockd.cli.output.terminal import confirm, is_terminal, print_json, print_stderr, print_table
 from lockd.cli.output.text import duration, local_time
-from lockd.cli.params import DURATION, NAME, TEXT
+from lockd.cli.params import DURATION, NAME, TEXT, DurationRange
 from lockd.cli.stops import describe_stop, noting_wait, wait_option
 from lockd.escape import escaped
 from lockd.run.descriptions import describe_attempt, describe_failure, describe_pause, describe_work, state_of
 
 if TYPE_CHECKING:
-    from lockd_client import CancelAnswer, Holder, LockdClient, PeriodicJob, RunRecord
+    from lockd_client import CancelAnswer, Holder, LockdClient, RunRecord
 
 _RUN_HEADINGS = ("NAME", "KEY", "STATE", "REASON", "ATTEMPTS", "WHEN", "TOOK", "OWNER", "EXPIRES IN")
-_JOB_HEADINGS = ("NAME", "SCHEDULE", "STATE", "REASON", "ATTEMPTS", "LAST SUCCESS", "NEXT DUE", "BY")
-_UTC_PERIOD_KEY = re.compile(r"(\d{4}-[-\dT:]+Z)/\d+[dhms]")
 
 _output_options = combined(output_option, click.option("--json", "as_data", is_flag=True, help="Same as -o json."))
 
@@ -44,7 +40,7 @@ def runs_command() -> None:
 
     \b
     lockd runs list cron/
-    lockd runs jobs
+    lockd runs jobs --since 12h
     lockd runs cancel cron/report --reason "its query hangs"
     lockd runs pause cron/report --for 2h --reason "database repairs"
     lockd runs forget index/GRCh38 v110
@@ -86,27 +82,45 @@ def list_command(prefix: str, limit: int | None, output: str, as_data: bool, clu
 
 @runs_command.command("jobs", short_help="List scheduled jobs with their state and next run.")
 @click.argument("prefix", default="", type=TEXT, shell_complete=candidates.run_names)
+@click.option(
+    "--since",
+    type=DurationRange(max_days=3650, allows_zero=False),
+    help="Count each job's runs in this much time before now, such as 12h.",
+)
 @_output_options
 @cluster_options
-def jobs_command(prefix: str, output: str, as_data: bool, cluster: Cluster) -> None:
+def jobs_command(prefix: str, since: float | None, output: str, as_data: bool, cluster: Cluster) -> None:
     """List the scheduled jobs, or those whose names begin with PREFIX.
 
     A job of `lockd cron` is listed as soon as it is loaded, and any other after its first attempt.
 
-    REASON says why the job is paused or why its last attempt failed, ATTEMPTS counts the attempts at the latest run,
-    and BY is who succeeded last. A job stays failed until it succeeds again. It is overdue if it has not succeeded by
-    the time that a run is due plus an allowance. By default, that is half the time between runs, and at most 12 hours.
+    REASON says why the job is paused or why its last attempt failed, and ATTEMPTS counts the attempts at the latest
+    run. BY is who made the attempt that failed or, if the job has not failed, the last one. A job stays failed until it
+    succeeds again. It is overdue if it has not succeeded by the time that a run is due plus an allowance. By default,
+    that is half the time between runs, and at most 12 hours.
+
+    With --since, the table counts the runs that succeeded (OK), that failed or were cancelled, that a pause skipped,
+    and that no host started (MISSED). TOOK is the duration of the latest attempt, and USUAL is the median of the last
+    seven successes. Run records normally last a day. Where they do not tell, a note says so, and a + marks a minimum.
+
+    \b
+    Example:
+      lockd runs jobs --since 12h
     """
     with connected(cluster) as client:
-        jobs = [job for each in visible_prefixes_with_note(client, prefix) for job in client.periodic_jobs(each)]
-        if as_data or output == "json":
-            print_json({"jobs": jobs})
-            return
-        rows = [_job_row(client, job) for job in jobs]
-    if rows:
-        print_table(
-            _JOB_HEADINGS, rows, flexible=("REASON", "NAME", "BY"), last_resort=("SCHEDULE",), spare=("BY", "ATTEMPTS")
-        )
+        from lockd_client._operator import listed_jobs
+
+        prefixes = visible_prefixes_with_note(client, prefix)
+        listed = [job for each in prefixes for job in listed_jobs(client, each, since or 0)]
+    counted = [(each.job, each.counts) for each in listed if each.counts]
+    if since and len(counted) < len(listed):
+        exits.fail("--since requires nodes of release 0.22 or later, and an older one has answered", exits.UNAVAILABLE)
+    if as_data or output == "json":
+        print_json({"jobs": [asdict(job) | ({"counts": counts} if counts else {}) for job, _, counts in listed]})
+    elif counted:
+        print_counts(counted)
+    elif listed:
+        print_states(listed)
     else:
         print_stderr("there are no matching scheduled jobs" if prefix else "there are no scheduled jobs")
         note_wildcard(prefix, "runs jobs")
@@ -355,39 +369,3 @@ def _run_row(record: RunRecord) -> tuple[str, ...]:
         escaped(record.owner),
         "" if record.expires_in is None else duration(record.expires_in),
     )
-
-
-def _job_row(client: LockdClient, job: PeriodicJob) -> tuple[str, ...]:
-    from lockd_client._schedules.periods import in_units
-
-    success = job.last_success
-    is_forgotten = job.failed and client.run_record(job.name, job.last_attempt.key) is None
-    return (
-        escaped(job.name),
-        escaped(job.schedule) or in_units(job.every),
-        state_of_job(job) + (", may run again" if is_forgotten else ""),
-        describe_pause(job.pause) if job.paused and job.pause else describe_failure(job.last_attempt),
-        str(job.last_attempt.attempts),
-        _minute(success.ended or success.began) if success else "never",
-        _next_due(job),
-        escaped(success.owner) if success else "",
-    )
-
-
-def _next_due(job: PeriodicJob) -> str:
-    """Says when a job is next due, in local time.
-
-    With a period, that is when the next one starts. Only the key of a short period tells that, because the cluster
-    does not know the time zone of a longer one. Either has started by `due_at`.
-    """
-    if job.paused:
-        return "after the pause"
-    has_skipped = job.pause is not None and (job.pause.until or 0) > job.last_attempt.began
-    if job.every and not has_skipped and (key := _UTC_PERIOD_KEY.fullmatch(job.last_attempt.key)):
-        with suppress(ValueError, OverflowError):  # Callers of the API choose their own keys.
-            return _minute(datetime.fromisoformat(key[1]).timestamp() + job.every)
-    return f"{'by ' if job.every else ''}{_minute(job.due_at)}" if job.due_at else ""
-
-
-def _minute(unix_time: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_time))

@@ -4,7 +4,7 @@ from typing import TYPE_CHECKING
 
 from lockd.cli.filters import visible_prefixes
 from lockd.cli.output.hints import see
-from lockd.cli.output.runs import state_of_job
+from lockd.cli.output.runs import owner_of_job, state_of_job
 from lockd.diagnosis.health import StatusResult
 from lockd.escape import escaped
 
@@ -28,6 +28,11 @@ def failed_or_overdue_jobs(client: LockdClient, answers: tuple[StatusResult, ...
 
 
 def describe_jobs(jobs: list[PeriodicJob]) -> str:
-    listed = ", ".join(f"{escaped(job.name)} ({state_of_job(job)})" for job in jobs[:LISTED_MAX])
+    listed = ", ".join(map(_describe_job, jobs[:LISTED_MAX]))
     more = f" and {len(jobs) - LISTED_MAX} more" if len(jobs) > LISTED_MAX else ""
     return f"Scheduled jobs need attention: {listed}{more}; {see('runs jobs')}."
+
+
+def _describe_job(job: PeriodicJob) -> str:
+    owner = owner_of_job(job) if job.failed else ""
+    return f"{escaped(job.name)} ({state_of_job(job)}{owner and f'; last failure by {owner}'})"

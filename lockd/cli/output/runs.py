@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING
 
 from lockd.cli.output.hints import WHY, command_line
 from lockd.cli.output.text import shell_word
+from lockd.escape import escaped
 from lockd.run.descriptions import state_of
 
 if TYPE_CHECKING:
@@ -14,6 +15,12 @@ def state_of_job(job: PeriodicJob) -> str:
     """Returns the state of a job and, if that adds anything, of its last attempt, as in `overdue, running`."""
     own, last = state_of(job), state_of(job.last_attempt)
     return own if last in (own, "succeeded") else f"{own}, {last}"
+
+
+def owner_of_job(job: PeriodicJob) -> str:
+    """Returns who made the attempt that has failed or, if the job has not, its last one. It is empty if not known."""
+    run = job.last_failure if job.failed and job.last_attempt.state == "running" else job.last_attempt
+    return escaped(run.owner) if run else ""
 
 
 def describe_repeating(record: RunRecord) -> str:

@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import lru_cache
+from heapq import heappop, heappush
 from itertools import pairwise
 from typing import NamedTuple
 
@@ -97,6 +98,17 @@ class CronSchedule(NamedTuple):
         times = sorted(60 * hour + minute for hour in found.hours for minute in found.minutes)
         return 60 * min(60, *(later - earlier for earlier, later in pairwise([*times, times[0] + 24 * 60])))
 
+    @property
+    def times_per_day(self) -> int:
+        """The number of local times that match on a day on which any does."""
+        found = CronSim(self.fields, _EPOCH)
+        return len(found.hours) * len(found.minutes)
+
+    @property
+    def is_fixed(self) -> bool:
+        """Whether each time is due once however the clocks change. As in Debian's cron, others follow the clocks."""
+        return not any(field.startswith("*") for field in self.fields.split()[:2])
+
     def has_same_times(self, other: CronSchedule) -> bool:
         """Returns whether both expressions match the same local times."""
         return self.fields == other.fields or _matches(self.fields) == _matches(other.fields)
@@ -131,12 +143,21 @@ class CronSchedule(NamedTuple):
                 return min(found)
         raise self._never_matches()
 
-    def _occurrences(self, start: int, *, reverse: bool) -> Iterator[list[Occurrence]]:
-        """Yields the one or two occurrences of each matching local time beyond `start`, in local seconds since 1970.
+    def moments_after(self, moment: int) -> Iterator[int]:
+        """Yields the moments that repeated calls of `next()` would give, but several times faster."""
+        lowest = moment + min(self._offset(moment), self._offset(moment + DAY_S))
+        pending: list[int] = []
+        for occurrences in self._occurrences(lowest, reverse=False):
+            for each in occurrences:
+                heappush(pending, each.moment)
+            while pending and pending[0] <= occurrences[0].moment:
+                if (found := heappop(pending)) > moment:
+                    moment = found
+                    yield moment
 
-        As in Debian's cron, a job with a fixed time runs once however the clocks change, and others follow the clocks.
-        """
-        is_fixed = not any(field.startswith("*") for field in self.fields.split()[:2])
+    def _occurrences(self, start: int, *, reverse: bool) -> Iterator[list[Occurrence]]:
+        """Yields the one or two occurrences of each matching local time beyond `start`, in local seconds since 1970."""
+        is_fixed = self.is_fixed
         for local in CronSim(self.fields, _EPOCH + timedelta(seconds=start), reverse=reverse):
             as_utc = int(local.replace(tzinfo=UTC).timestamp())
             candidates = sorted({as_utc - self._offset(as_utc + side) for side in (-DAY_S, DAY_S)})
@@ -161,6 +182,12 @@ def checked_cron(expression: object, zone: str | tzinfo | None) -> CronSchedule:
         raise wrong_type("cron", "a str", expression)
     text = " ".join(expression.split())
     return _parse_cached(text, zone) if zone is None or isinstance(zone, str) else _parse(text, zone)
+
+
+def split_label(label: str) -> tuple[str, str]:
+    """Returns the expression in a schedule's label, and the name of its zone, which may be empty."""
+    words, count = label.split(), 1 if label.startswith("@") else len(_FIELDS)
+    return " ".join(words[:count]), " ".join(words[count:])
 
 
 def _parse(text: str, zone: str | tzinfo | None) -> CronSchedule:

@@ -43,14 +43,13 @@ def _cron_in(record: RunRecord, schedule: "Schedule | CronSchedule") -> "CronSch
 
     If the label names a zone that this host does not know, the zone of `schedule` is used.
     """
-    from lockd_client._schedules.cron import checked_cron  # Most programs start faster without cronsim.
+    from lockd_client._schedules.cron import checked_cron, split_label  # Most programs start faster without cronsim.
 
-    words = record.schedule.split()
-    count = 1 if record.schedule.startswith("@") else 5
+    expression, zone_name = split_label(record.schedule)
     zone = schedule.zone
     with suppress(InvalidArgument):
-        zone = checked_zone(" ".join(words[count:]) or None)
+        zone = checked_zone(zone_name or None)
     try:
-        return checked_cron(" ".join(words[:count]), zone)
+        return checked_cron(expression, zone)
     except InvalidArgument:
         return None

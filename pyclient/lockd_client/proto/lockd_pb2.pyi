@@ -724,7 +724,7 @@ class ListRunsResponse(_message.Message):
     def __init__(self, runs: _Optional[_Iterable[_Union[Run, _Mapping]]] = ..., next: _Optional[str] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class PeriodicJob(_message.Message):
-    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed", "paused", "pause", "state", "allowance_ms", "last_failure", "latest_duration_ms", "usual_duration_ms", "counts")
+    __slots__ = ("name", "period_ms", "last_attempt", "last_success", "overdue_unix_ms", "overdue", "schedule", "due_unix_ms", "failed", "paused", "pause", "state", "allowance_ms", "last_failure", "latest_duration_ms", "usual_duration_ms", "counts", "may_run_again")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PERIOD_MS_FIELD_NUMBER: _ClassVar[int]
     LAST_ATTEMPT_FIELD_NUMBER: _ClassVar[int]
@@ -742,6 +742,7 @@ class PeriodicJob(_message.Message):
     LATEST_DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     USUAL_DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     COUNTS_FIELD_NUMBER: _ClassVar[int]
+    MAY_RUN_AGAIN_FIELD_NUMBER: _ClassVar[int]
     name: str
     period_ms: int
     last_attempt: Run
@@ -759,7 +760,8 @@ class PeriodicJob(_message.Message):
     latest_duration_ms: int
     usual_duration_ms: int
     counts: RunCounts
-    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ..., state: _Optional[_Union[JobState, str]] = ..., allowance_ms: _Optional[int] = ..., last_failure: _Optional[_Union[Run, _Mapping]] = ..., latest_duration_ms: _Optional[int] = ..., usual_duration_ms: _Optional[int] = ..., counts: _Optional[_Union[RunCounts, _Mapping]] = ...) -> None: ...
+    may_run_again: bool
+    def __init__(self, name: _Optional[str] = ..., period_ms: _Optional[int] = ..., last_attempt: _Optional[_Union[Run, _Mapping]] = ..., last_success: _Optional[_Union[Run, _Mapping]] = ..., overdue_unix_ms: _Optional[int] = ..., overdue: _Optional[bool] = ..., schedule: _Optional[str] = ..., due_unix_ms: _Optional[int] = ..., failed: _Optional[bool] = ..., paused: _Optional[bool] = ..., pause: _Optional[_Union[Intervention, _Mapping]] = ..., state: _Optional[_Union[JobState, str]] = ..., allowance_ms: _Optional[int] = ..., last_failure: _Optional[_Union[Run, _Mapping]] = ..., latest_duration_ms: _Optional[int] = ..., usual_duration_ms: _Optional[int] = ..., counts: _Optional[_Union[RunCounts, _Mapping]] = ..., may_run_again: _Optional[bool] = ...) -> None: ...
 
 class RunCounts(_message.Message):
     __slots__ = ("succeeded", "failed", "skipped", "missed", "running", "since_unix_ms", "may_have_missed_more", "note")

@@ -341,7 +341,8 @@ def test_doctor_counts_failed_and_overdue_jobs_but_exits_with_0(lockd, lockd_ser
         lockd_client.run_once("bad", cron="@yearly")(lambda: 1 / 0)()
     lockd_server.advance(100)
     result = lockd("doctor")
-    assert "Scheduled jobs need attention: bad (failed), late (overdue); see `lockd runs jobs`" in result.stdout
+    jobs = r"bad \(failed; last failure by \S+\), late \(overdue\)"
+    assert re.search(f"Scheduled jobs need attention: {jobs}; see `lockd runs jobs`", result.stdout)
     assert result.stdout.splitlines()[-1] == "2 failed or overdue jobs found"
     assert result.exit_code == 0
     report = json.loads(lockd("doctor", "--json").stdout)
