@@ -83,8 +83,7 @@ def list_command(prefix: str, owner: str, mode: str | None, waiters: bool, outpu
         print_json({"holders": held, "waiters": waiting} if waiters else {"holders": held})
     elif held or waiting:
         lines = locks_table(held, waiting)
-        for line in lines:
-            click.echo(line)
+        click.echo("\n".join(lines))
         if is_terminal(sys.stdout) and any(CUT in line for line in lines):
             print_stderr(SHORTENED)
     else:

@@ -1,6 +1,7 @@
 """Formats the tables of holders and waiters that `lockd list` and `lockd info` print."""
 
 from collections.abc import Sequence
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from lockd.cli.output import terminal
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from lockd_client import Holder, Waiter
 
 
+_LOCK_HEADINGS = ("NAME", "POSITION", "MODE", "TOKEN", "OWNER", "IDENTITY", "AGE", "REMAINING", "REASON", "ASKED BY")
 _FLEXIBLE = ("NAME", "KEY", "OWNER", "IDENTITY", "REASON", "ASKED BY", "METADATA")
 """Clients choose the values of these columns, so they may be long."""
 
@@ -24,23 +26,24 @@ def locks_table(holders: Sequence[Holder], waiters: Sequence[Waiter] = ()) -> li
     """Returns the table of `lockd list`, sorted by name, with each lock's holders and then its waiters in order."""
     has_modes = _needs_mode(holders) or _needs_mode(waiters)
 
-    def row(each: Holder | Waiter, position: str, age: float, holder: Holder | None = None) -> dict[str, str]:
-        return {
-            "NAME": escaped(each.name),
-            "POSITION": position,
-            "MODE": mode_of(each) if has_modes else "",
-            "TOKEN": str(holder.token) if holder else "",
-            "OWNER": escaped(each.owner),
-            "IDENTITY": escaped(each.identity),
-            "AGE": duration(age),
-            "REMAINING": _remaining(holder) if holder else "",
-            "REASON": escaped(each.reason),
-            "ASKED BY": _asker(holder) if holder else "",
-        }
+    def row(each: Holder | Waiter, position: str, age: float, holder: Holder | None = None) -> tuple[str, ...]:
+        return (
+            escaped(each.name),
+            position,
+            mode_of(each) if has_modes else "",
+            str(holder.token) if holder else "",
+            escaped(each.owner),
+            escaped(each.identity),
+            duration(age),
+            _remaining(holder) if holder else "",
+            escaped(each.reason),
+            _asker(holder) if holder else "",
+        )
 
     rows = [((each.name, 0, each.token), row(each, "holder" if waiters else "", each.age, each)) for each in holders]
     rows += [((each.name, 1, each.position), row(each, str(each.position + 1), each.waited)) for each in waiters]
-    return _fitted([cells for _, cells in sorted(rows, key=lambda pair: pair[0])], last_resort=("IDENTITY", "REASON"))
+    cells = [cells for _, cells in sorted(rows, key=itemgetter(0))]
+    return aligned(_LOCK_HEADINGS, cells, terminal.width(), flexible=_FLEXIBLE, last_resort=("IDENTITY", "REASON"))
 
 
 def holders_table(holders: Sequence[Holder]) -> list[str]:
@@ -66,7 +69,7 @@ def holders_table(holders: Sequence[Holder]) -> list[str]:
         }
         for each in holders
     ]
-    return _fitted(rows, indent=INDENT, flexible=())
+    return _fitted(rows, flexible=())
 
 
 def waiters_table(waiters: Sequence[Waiter], clock_ms: int) -> list[str]:
@@ -87,20 +90,14 @@ def waiters_table(waiters: Sequence[Waiter], clock_ms: int) -> list[str]:
         }
         for each in waiters
     ]
-    return _fitted(rows, indent=INDENT)
+    return _fitted(rows)
 
 
-def _fitted(
-    rows: Sequence[dict[str, str]],
-    *,
-    indent: str = "",
-    flexible: Sequence[str] = _FLEXIBLE,
-    last_resort: Sequence[str] = (),
-) -> list[str]:
-    """Formats at least one row, each of which has its cells by heading, to fit the terminal."""
+def _fitted(rows: Sequence[dict[str, str]], *, flexible: Sequence[str] = _FLEXIBLE) -> list[str]:
+    """Formats at least one row, each of which has its cells by heading, to fit the terminal under a title."""
     headings, cells = list(rows[0]), [list(row.values()) for row in rows]
-    lines = aligned(headings, cells, terminal.width() - len(indent), flexible=flexible, last_resort=last_resort)
-    return [f"{indent}{line}".rstrip() for line in lines]
+    lines = aligned(headings, cells, terminal.width() - len(INDENT), flexible=flexible)
+    return [f"{INDENT}{line}".rstrip() for line in lines]
 
 
 def _needs_mode(entries: Sequence[Holder | Waiter]) -> bool:

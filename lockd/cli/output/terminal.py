@@ -10,7 +10,8 @@ import signal
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import fields
+from functools import cache
 from typing import TextIO
 
 import click
@@ -56,7 +57,18 @@ def print_table(headings: Sequence[str], rows: Iterable[Sequence[str]], **column
 
 def as_json(content: object) -> str:
     """Serialises a value as one line of ASCII JSON, so that a lock name cannot send control codes to a terminal."""
-    return json.dumps(content, default=asdict)
+    return json.dumps(content, default=_members)
+
+
+def _members(value: object) -> dict[str, object]:
+    """Returns the fields of a dataclass. Unlike `asdict()`, it does not copy their values."""
+    kind: type = type(value)
+    return {name: getattr(value, name) for name in _field_names(kind)}
+
+
+@cache
+def _field_names(kind: type) -> list[str]:
+    return [field.name for field in fields(kind)]
 
 
 def print_json(content: object) -> None:

@@ -6,6 +6,7 @@ import time
 import unicodedata
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
+from operator import itemgetter
 
 from lockd.wording import counted as counted
 from lockd.wording import duration as duration
@@ -81,30 +82,36 @@ def aligned(
     in `flexible` are shortened, and then the columns in `last_resort` are dropped. If it still does not fit, each row
     becomes a block of lines.
     """
-    kept = [column for column in range(len(headings)) if any(row[column] for row in rows) or not rows]
-    cells = [[row[column] for column in kept] for row in (headings, *rows)]
-    widths = [max(columns(line[index]) for line in cells) for index in range(len(kept))]
+    table = [[heading, *map(itemgetter(index), rows)] for index, heading in enumerate(headings)]
+    table = [column for column in table if any(column[1:]) or not rows]
+    kept, widths = [column[0] for column in table], list(map(_widest, table))
     for heading in spare:
-        if _total(widths) > width and heading in cells[0]:
-            index = cells[0].index(heading)
-            for line in cells:
-                del line[index]
-            del widths[index]
+        if _total(widths) > width and heading in kept:
+            index = kept.index(heading)
+            del table[index], kept[index], widths[index]
     if _total(widths) > width:
-        _squeeze(widths, [cells[0].index(heading) for heading in flexible if heading in cells[0]], width)
+        _squeeze(widths, [kept.index(heading) for heading in flexible if heading in kept], width)
     if _total(widths) > width:
-        squeezed = dict(zip(cells[0], widths, strict=True))
+        squeezed = dict(zip(kept, widths, strict=True))
         for count, heading in enumerate(last_resort, 1):
             squeezed.pop(heading, None)
             if _total(list(squeezed.values())) <= width:
                 return aligned(headings, rows, width, flexible=flexible, spare=(*spare, *last_resort[:count]))
-        return _blocks(cells[0], cells[1:])
+        return _blocks(kept, list(zip(*table, strict=True))[1:])
+    return [_GAP.join(line).rstrip() for line in zip(*map(_filled, table, widths, strict=True), strict=True)]
+
+
+def _widest(cells: Sequence[str]) -> int:
+    return max(map(len if all(map(str.isascii, cells)) else columns, cells))
+
+
+def _filled(cells: Sequence[str], width: int) -> list[str]:
+    """Pads or shortens each cell to exactly `width` columns."""
     return [
-        _GAP.join(
-            short + " " * (width - columns(short))
-            for short, width in ((shortened(cell, width), width) for cell, width in zip(line, widths, strict=True))
-        ).rstrip()
-        for line in cells
+        cell.ljust(width)
+        if cell.isascii() and len(cell) <= width
+        else (short := shortened(cell, width)) + " " * (width - columns(short))
+        for cell in cells
     ]
 
 
