@@ -323,6 +323,8 @@ def check_list(command: c.ListHolds, limits: Limits) -> None:
     check_text("owner", command.owner, limits.owner_bytes, "owner_bytes")
     if command.token:
         check_token(command.token)
+    if command.names_only and (command.token or command.with_waiters):
+        raise invalid("names_only", "cannot be combined with with_waiters or token")
 
 
 def check_token_of_name(command: c.CheckToken, limits: Limits) -> None:

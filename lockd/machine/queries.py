@@ -24,6 +24,9 @@ from lockd.machine.wants import EXCLUSIVE_MODES, TREE_MODES, slots_of
 ROWS_PER_PAGE = 10_000
 """A page of a listing ends after the lock at which its filters have examined this many holds and waiters."""
 
+NAMES_PER_ROW = 5
+"""A page has this many names in place of each hold that it could have, and still takes less time."""
+
 _OWN_DEPTH = 2**32
 """A lock comes after the trees that cover it, whose depths are the lengths of their prefixes."""
 
@@ -149,15 +152,26 @@ def list_holds(state: State, command: ListHolds) -> HoldPage:
     """
     if command.token:
         return _names_of_hold(state, command)
+    if command.names_only:
+        return _held_names(state, command)
     found: list[Holder] = []
     waiting: list[WaiterInfo] = []
     last, rows, limit = "", 0, command.limit
     above = [tree.name for tree in state.trees_above(command.prefix[:-1])]
     is_resumed = command.resume and (command.after in above or command.after.startswith(command.prefix))
     first = ([command.after] if is_resumed else []) + [name for name in above if name > command.after]
+    plain, shows_all = state.locks.names.by_name, _shows_all(state, command)
     for scanned, name in enumerate(chain(first, state.names_after(command.prefix, command.after))):
         if len(found) + len(waiting) >= limit or scanned == NAMES_PER_PAGE or rows >= ROWS_PER_PAGE:
             return HoldPage(tuple(found), tuple(waiting), last, command.resume)
+        last = name
+        if shows_all and name not in first and name not in state.trees:
+            lock = plain[name]
+            if len(lock.holders) == 1 and not lock.queue:  # Most locks need none of the steps below.
+                ((token, mode),) = lock.holders.items()
+                found.append(holder(state, state.holds[token], Want(name, mode), name))
+                rows += 1
+                continue
         locks = [state.tree(name), state.lock(name)] if name.startswith(command.prefix) else [state.tree(name)]
         resume = command.resume if name == command.after else ()
         held, queued = list(islice(_matching_holders(state, command, locks, resume), limit + 1)), []
@@ -169,8 +183,35 @@ def list_holds(state: State, command: ListHolds) -> HoldPage:
             return HoldPage(tuple(found), tuple(waiting), name, command.resume, has_more=True)
         for lock in locks:
             rows += len(lock.holders) + (len(lock.queue) if command.with_waiters else 0)
-        last = name
     return HoldPage(tuple(found), tuple(waiting), resume=command.resume)
+
+
+def _shows_all(state: State, command: ListHolds) -> bool:
+    """Returns True only if neither a filter nor a lapsed lease can hide a hold from a listing."""
+    return not (command.owner or command.mode or state.may_have_lapsed_leases())
+
+
+def _held_names(state: State, command: ListHolds) -> HoldPage:
+    """Returns a page of the names under which list_holds() would list a hold. It skips the rest of a resumed lock."""
+    above = [tree.name for tree in state.trees_above(command.prefix[:-1]) if tree.name > command.after]
+    rest = chain(above, state.names_after(command.prefix, command.after))
+    plain, shows_all = state.locks.names.by_name, _shows_all(state, command)
+    found: list[str] = []
+    name, rows = "", 0
+    for name in islice(rest, min(NAMES_PER_ROW * command.limit, NAMES_PER_PAGE)):
+        if shows_all and name not in state.trees:
+            if plain[name].holders:
+                found.append(name)
+            continue
+        locks = [state.tree(name)] if name in above else [state.tree(name), state.lock(name)]
+        for token, mode, _ in _held(locks, ()):
+            rows += 1
+            if _is_listed(state, command, state.holds[token], mode):
+                found.append(name)
+                break
+        if rows >= ROWS_PER_PAGE:
+            break
+    return HoldPage((), next=name if next(rest, None) is not None else "", names=tuple(found))
 
 
 def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
@@ -189,8 +230,12 @@ def _names_of_hold(state: State, command: ListHolds) -> HoldPage:
 def _matching_holders(state: State, command: ListHolds, locks: list[Lock], resume: tuple[int, ...]) -> Iterator[Holder]:
     for token, mode, lock in _held(locks, resume):
         hold = state.holds[token]
-        if _matches(command, hold.owner, mode) and not has_lapsed(state, hold):
+        if _is_listed(state, command, hold, mode):
             yield holder(state, hold, Want(lock.name, mode), lock.name)
+
+
+def _is_listed(state: State, command: ListHolds, hold: Hold, mode: Mode) -> bool:
+    return _matches(command, hold.owner, mode) and not has_lapsed(state, hold)
 
 
 def _matching_waiters(

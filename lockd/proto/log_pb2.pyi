@@ -472,7 +472,7 @@ class Get(_message.Message):
     def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., name: _Optional[str] = ..., limit: _Optional[int] = ..., resume: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ListHolds(_message.Message):
-    __slots__ = ("call", "prefix", "after", "limit", "owner", "mode", "with_waiters", "token", "resume")
+    __slots__ = ("call", "prefix", "after", "limit", "owner", "mode", "with_waiters", "token", "resume", "names_only")
     CALL_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -482,6 +482,7 @@ class ListHolds(_message.Message):
     WITH_WAITERS_FIELD_NUMBER: _ClassVar[int]
     TOKEN_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
+    NAMES_ONLY_FIELD_NUMBER: _ClassVar[int]
     call: Call
     prefix: str
     after: str
@@ -491,7 +492,8 @@ class ListHolds(_message.Message):
     with_waiters: bool
     token: int
     resume: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., with_waiters: _Optional[bool] = ..., token: _Optional[int] = ..., resume: _Optional[_Iterable[int]] = ...) -> None: ...
+    names_only: bool
+    def __init__(self, call: _Optional[_Union[Call, _Mapping]] = ..., prefix: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., owner: _Optional[str] = ..., mode: _Optional[_Union[Mode, str]] = ..., with_waiters: _Optional[bool] = ..., token: _Optional[int] = ..., resume: _Optional[_Iterable[int]] = ..., names_only: _Optional[bool] = ...) -> None: ...
 
 class CheckToken(_message.Message):
     __slots__ = ("call", "name", "token")

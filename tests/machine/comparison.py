@@ -525,7 +525,7 @@ class Comparison:
         )
         if self.pick([False, False, True]):
             return replace(ask, token=self.pick([*self.model.holds, 99]))
-        return replace(ask, resume=resume)
+        return replace(ask, resume=resume, names_only=not with_waiters and self.pick([False, True]))
 
     # -- after every step
 

@@ -405,6 +405,8 @@ class ModelState:
         trees = {want.name for want in filter(above(ask.prefix), self.in_use())}
         names = {name for name in names if name > ask.after} | ({ask.after} if ask.resume else set())
         page = [name for name in sorted(names) if name.startswith(ask.prefix) or name in trees]
+        if ask.names_only:
+            return self.answer(ask.call, self.page_of_names(ask, [name for name in page if name > ask.after]))
         found: list[o.Holder] = []
         waiting: list[o.WaiterInfo] = []
         last, has_more = "", False
@@ -424,6 +426,12 @@ class ModelState:
                 last, has_more = name, True
                 break
         return self.answer(ask.call, o.HoldPage(tuple(found), tuple(waiting), last, ask.resume, has_more))
+
+    def page_of_names(self, ask: c.ListHolds, in_use: list[str]) -> o.HoldPage:
+        page = in_use[: min(5 * ask.limit, self.limits.names_per_page)]
+        rows = [self.live_holders(name, named(name, only_tree=not name.startswith(ask.prefix))) for name in page]
+        held = {row.name for holders in rows for row in holders if self.is_asked_for(ask, row)}
+        return o.HoldPage((), next=page[-1] if page != in_use else "", names=tuple(sorted(held)))
 
     def rows_of_token(self, ask: c.ListHolds) -> list[o.Holder]:
         names = sorted({name for hold in self.holds.values() for name in names_of(hold.wants)})

@@ -2,9 +2,9 @@
 
 import pytest
 
-from lockd.machine.apply import read
-from lockd.machine.commands import CheckToken, ListHolds
-from lockd.machine.outcomes import HoldPage, LockState, TokenState, WaiterInfo
+from lockd.machine.apply import apply, read
+from lockd.machine.commands import Batch, CallId, CheckToken, ListHolds
+from lockd.machine.outcomes import HoldPage, LockState, Passed, TokenState, WaiterInfo
 from tests.machine.driver import (
     EXCLUSIVE,
     SHARED,
@@ -19,6 +19,17 @@ from tests.machine.driver import (
 )
 
 NAMES = ["a", "a/1", "a/2", "a/2/x", "a0", "b", "é", "\uffff", "\U0001f512"]
+
+
+def test_node_runs_only_the_reads_of_its_own_calls(machine):
+    machine.hold("jobs")
+    own, foreign = (ListHolds(call=CallId(node, 1, 1), names_only=True) for node in (1, 2))
+    epoch = machine.state.scalars.epoch
+    applied = apply(machine.state, Batch(epoch=epoch, stamp_ms=0, commands=(own, foreign)), epoch, reader=1)
+    assert [(answer.call, answer.outcome) for answer in applied.answers] == [
+        (own.call, HoldPage((), names=("jobs",))),
+        (foreign.call, Passed()),
+    ]
 
 
 # -- one lock

@@ -60,11 +60,11 @@ def test_fault_11_lockd_stops_without_sending_after_an_exception_in_apply(monkey
 
     broken: list[int] = []
 
-    def fail_there(state: Any, each: c.Entry, term: int) -> Any:
+    def fail_there(state: Any, each: c.Entry, term: int, reader: int) -> Any:
         if state is follower.replica.state and b"lock7" in repr(each).encode():
             broken.append(follower.disk.journal.applied)
             raise ZeroDivisionError("lock7")
-        return plain_apply(state, each, term)
+        return plain_apply(state, each, term, reader)
 
     cluster.taps.append(listen)
     monkeypatch.setattr(replica, "apply", fail_there)

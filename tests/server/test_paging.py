@@ -109,6 +109,48 @@ async def test_no_holder_is_skipped_if_earlier_ones_release_between_pages(ask):
         assert seen == tokens
 
 
+async def test_page_of_names_has_five_for_each_row_and_no_holders():
+    names = [f"n/{number:02}" for number in range(12)]
+    async with running() as node:
+        for _ in range(2):
+            await node.lock(wants=[pb.Want(name=name, mode=pb.SHARED) for name in names])
+        pages = [page async for page in listed(node, limit=1, names_only=True)]
+        assert [page.names for page in pages] == [names[:5], names[5:10], names[10:]]
+        assert not any(page.holders for page in pages)
+
+
+def test_page_of_long_names_ends_at_its_limit_in_bytes():
+    names = tuple(f"{number:04}{'ü' * 254}" for number in range(5000))
+    page = translate.list_response(o.HoldPage((), names=names), clock_ms=1)
+    assert page["names"] == names[: paging.BYTES_MAX // 512]
+    assert page["next"] == page["names"][-1]
+
+
+async def test_names_continue_after_a_lock_whose_holders_were_split():
+    """During an upgrade, a client can get one page from a node that ignores `names_only`."""
+    async with running() as node:
+        for name in "aab":
+            await node.lock(name, mode=pb.SHARED)
+        first = await node.call("List", limit=1)
+        assert (await node.call("List", after=first.next, names_only=True)).names == ["b"]
+
+
+@pytest.mark.parametrize("other", [{"with_waiters": True}, {"token": 1}], ids=["with_waiters", "token"])
+async def test_list_of_names_refuses_what_needs_details(other):
+    async with running() as node:
+        with pytest.raises(Refusal, match="names_only cannot be combined with with_waiters or token"):
+            await node.call("List", names_only=True, **other)
+
+
+async def test_list_of_names_stays_within_the_prefixes_of_a_token():
+    auth = Auth(tokens=(DeclaredToken(name="ci", role="lock", prefixes=("ci/",), sha256=hashed(CI)),))
+    async with running(auth=auth) as node:
+        await ask(node, CI, "Lock", name="ci/a")
+        assert (await ask(node, CI, "List", prefix="ci/", names_only=True)).names == ["ci/a"]
+        with pytest.raises(Refusal, match="ci/"):
+            await ask(node, CI, "List", names_only=True)
+
+
 @pytest.mark.parametrize("after", ["a", "\x1f1.2.3", "\x1f1.2.3." + "9" * 30, "a\x1f1.2.3.4"])
 async def test_get_refuses_a_malformed_after(after):
     async with running() as node:

@@ -95,12 +95,12 @@ async def test_lock_operations_sent_in_one_grpc_message_are_committed_in_one_raf
     """Each operation has its own outcome, and a refused one does not affect the others."""
     batches: list[int] = []
 
-    def counting(state: State, entry: c.Entry, term: int) -> Applied:
+    def counting(state: State, entry: c.Entry, term: int, reader: int) -> Applied:
         # The node also appends entries of its own at any time, to raise the version or to renew its lease.
         commands = entry.commands if isinstance(entry, c.Batch) else ()
         if count := sum(isinstance(command, c.Acquire | c.Release) for command in commands):
             batches.append(count)
-        return apply(state, entry, term)
+        return apply(state, entry, term, reader)
 
     monkeypatch.setattr("lockd.raft.replica.apply", counting)
 

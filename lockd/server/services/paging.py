@@ -1,6 +1,8 @@
 """Splits long lists into pages of a size that every client accepts. gRPC clients accept 4 MiB by default."""
 
-from collections.abc import Iterable
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from itertools import accumulate
 
 from google.protobuf.message import Message
 
@@ -28,3 +30,9 @@ def fitting[M: Message](entries: Iterable[M]) -> list[M]:
             break
         found.append(entry)
     return found
+
+
+def fitting_names(names: Sequence[str]) -> Sequence[str]:
+    """Returns the leading names that fit in one list."""
+    totals = list(accumulate(map(len, map(str.encode, names))))
+    return names[: max(1, bisect_right(totals, BYTES_MAX))]

@@ -7,9 +7,10 @@ another.
 
 import hashlib
 import re
-from collections import defaultdict
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
+from operator import attrgetter
 from typing import Any
 
 from google.protobuf.message import Message
@@ -46,6 +47,7 @@ _ONCE_FIELDS = (*c.Once._fields, "schedule", "due_in_ms", "due_unix_ms", "allowa
 _FAILURES = (None, *c.Failure)
 _FILTERS = (None, c.Mode.EXCLUSIVE, c.Mode.SHARED)
 _IS_STALE = (False, True)
+_NAME = attrgetter("name")
 
 EVENT_KINDS = {
     o.EventKind.GRANTED: pb.EVENT_GRANTED,
@@ -328,6 +330,7 @@ def list_holds(message: pb.ListRequest, call: c.CallId, _context: RequestContext
         mode=_one_of(_FILTERS, "mode", message.mode),
         with_waiters=message.with_waiters,
         token=message.token,
+        names_only=message.names_only,
     )
 
 
@@ -468,7 +471,9 @@ def is_locked_response(outcome: o.LockState, clock_ms: int) -> Fields:
 
 
 def get_response(outcome: o.LockState, clock_ms: int) -> Fields:
-    held, queued, rest = _of_one_lock("", outcome.holders, outcome.waiters, outcome.resume, outcome.has_more)
+    held, queued, rest = holders(outcome.holders), paging.fitting(map(waiter, outcome.waiters)), ""
+    if outcome.has_more or len(held) < len(outcome.holders) or len(queued) < len(outcome.waiters):
+        rest = _within("", place_after(outcome.holders[: len(held)], outcome.waiters[: len(queued)], outcome.resume))
     return {
         "holders": held,
         "waiters": queued,
@@ -485,36 +490,32 @@ def get_response(outcome: o.LockState, clock_ms: int) -> Fields:
 
 def list_response(outcome: o.HoldPage, clock_ms: int) -> Fields:
     """Builds a page of the whole locks that fit. Only a lock that fills a page by itself is split."""
-    locks = defaultdict[str, tuple[list[o.Holder], list[o.WaiterInfo]]](lambda: ([], []))
-    for hold in outcome.holders:
-        locks[hold.name][0].append(hold)
-    for wait in outcome.waiters:
-        locks[wait.name][1].append(wait)
-    page: Fields = {"holders": [], "waiters": [], "clock_ms": clock_ms}
-    size, last = 0, ""
-    for name in sorted(locks):
-        has_more = outcome.has_more and name == outcome.next
-        held, queued, rest = _of_one_lock(name, *locks[name], outcome.resume, has_more)
-        size += sum([each.ByteSize() for each in (*held, *queued)])
-        if last and size > paging.BYTES_MAX:
-            return page | {"next": last}
-        page["holders"] += held
-        page["waiters"] += queued
-        if rest:
-            return page | {"next": rest}
-        last = name
-    return page | {"next": outcome.next}
+    if outcome.names:
+        names = paging.fitting_names(outcome.names)
+        last = outcome.next if len(names) == len(outcome.names) else names[-1]
+        return {"names": names, "next": last, "clock_ms": clock_ms}
+    held, queued = holders(outcome.holders), paging.fitting(map(waiter, outcome.waiters))
+    holds, waits = outcome.holders[: len(held)], outcome.waiters[: len(queued)]
+    last, is_split = outcome.next, outcome.has_more
+    if left_out := _names(outcome.holders[len(held) :], outcome.waiters[len(queued) :]):
+        first = min(left_out)
+        last = max([name for name in _names(holds, waits) if name < first], default=first)
+        is_split = last == first
+        holds = holds[: bisect_right(holds, last, key=_NAME)]
+        waits = waits[: bisect_right(waits, last, key=_NAME)]
+    if is_split:
+        own = holds[bisect_left(holds, last, key=_NAME) :], waits[bisect_left(waits, last, key=_NAME) :]
+        last = _within(last, place_after(*own, outcome.resume))
+    return {"holders": held[: len(holds)], "waiters": queued[: len(waits)], "next": last, "clock_ms": clock_ms}
 
 
-def _of_one_lock(
-    name: str, holds: Sequence[o.Holder], waits: Sequence[o.WaiterInfo], resume: tuple[int, ...], has_more: bool
-) -> tuple[list[pb.Holder], list[pb.Waiter], str]:
-    """Returns the holders and waiters of one lock that fit in a response, and `next` if any are left."""
-    held, queued = holders(holds), paging.fitting(map(waiter, waits))
-    if not has_more and len(held) == len(holds) and len(queued) == len(waits):
-        return held, queued, ""
-    place = place_after(holds[: len(held)], waits[: len(queued)], resume)
-    return held, queued, f"{name}\x1f{'.'.join(map(str, place))}"
+def _within(name: str, place: tuple[int, ...]) -> str:
+    """Returns a `next` that points into a lock. `_start()` parses it."""
+    return f"{name}\x1f{'.'.join(map(str, place))}"
+
+
+def _names(holds: Sequence[o.Holder], waits: Sequence[o.WaiterInfo]) -> list[str]:
+    return [*map(_NAME, holds), *map(_NAME, waits)]
 
 
 def check_token_response(outcome: o.TokenState, clock_ms: int) -> Fields:
@@ -536,30 +537,39 @@ def holders(found: Iterable[o.Holder]) -> list[pb.Holder]:
 
 
 def _holder(holder: o.Holder) -> pb.Holder:
-    return pb.Holder(
+    """Converts a holder. Setting a field takes time even if it is empty, and most fields of most holders are."""
+    message = pb.Holder(
         name=holder.name,
-        mode=mode_number(holder.mode),
         token=holder.token,
         owner=holder.owner,
-        session_id=holder.session,
-        agent=holder.agent,
         acquired_ms=holder.acquired_ms,
         ttl_ms=holder.ttl_ms,
         lease_remaining_ms=holder.lease_remaining_ms,
-        reason=holder.reason,
-        metadata=dict(holder.metadata),
         count=holder.count,
         names=holder.names,
-        identity=holder.identity,
-        tree=holder.tree,
-        held_slots=holder.slots.held if holder.slots else None,
-        slots=holder.slots.limit if holder.slots else 0,
-        key=holder.run_key,
-        run_attempt=holder.run_attempt if holder.run_key else 0,
-        asked=asked(holder.asked),
-        in_use=holder.in_use,
-        stopping=asked(holder.stop),
     )
+    if holder.mode is not c.Mode.EXCLUSIVE:
+        message.mode, message.tree = mode_number(holder.mode), holder.tree
+    if holder.session:
+        message.session_id = holder.session
+    if holder.agent:
+        message.agent = holder.agent
+    if holder.reason:
+        message.reason = holder.reason
+    if holder.metadata:
+        message.metadata.update(holder.metadata)
+    if holder.identity:
+        message.identity = holder.identity
+    if holder.slots:
+        message.held_slots.extend(holder.slots.held)
+        message.slots = holder.slots.limit
+    if holder.run_key:
+        message.key, message.run_attempt = holder.run_key, holder.run_attempt
+    if holder.in_use:
+        message.in_use = True
+    if holder.asked or holder.stop:
+        message.MergeFrom(pb.Holder(asked=asked(holder.asked), stopping=asked(holder.stop)))
+    return message
 
 
 def waiter(waiter: o.WaiterInfo) -> pb.Waiter:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from lockd_client._arguments import build
 from lockd_client._rpc import calls, methods, translate
-from lockd_client._rpc.calls import PAGE, Call, Flow
+from lockd_client._rpc.calls import PAGE, Call, Flow, all_pages
 from lockd_client.proto import lockd_pb2
 from lockd_client.values import Holder, LockInfo, Mode, Waiter
 
@@ -41,3 +41,12 @@ def page(prefix: str, after: str, owner: str, mode: Mode | None, *, waiters: boo
     call = calls.page(prefix, after, owner=owner, mode=mode, waiters=waiters)
     answer = yield Call(call.method, call.message)
     return translate.page_of(answer)
+
+
+def names() -> Flow[list[str]]:
+    """Returns the sorted names of all held locks. During an upgrade from 0.21, any page may have holders instead."""
+    pages = yield from all_pages(methods.LIST, lockd_pb2.ListRequest(limit=PAGE, names_only=True))
+    found = list[str]()
+    for each in pages:
+        found += each.names[:] or [holder.name for holder in each.holders]
+    return list(dict.fromkeys(found))

@@ -69,7 +69,7 @@ def _holder(message: lockd_pb2.Holder, clock_ms: int) -> Holder:
         ttl=message.ttl_ms / 1000,
         lease_remaining=message.lease_remaining_ms / 1000,
         reason=message.reason,
-        metadata=dict(message.metadata),
+        metadata=dict(labels) if (labels := message.metadata) else {},  # Iterating is slow even if there are none.
         mode=mode_of(message.mode),
         session_id=message.session_id,
         agent=message.agent,
@@ -77,7 +77,7 @@ def _holder(message: lockd_pb2.Holder, clock_ms: int) -> Holder:
         names=message.names,
         identity=message.identity,
         tree=message.tree,
-        held_slots=tuple(message.held_slots),
+        held_slots=tuple(message.held_slots[:]),
         slots=message.slots,
         asked=asked_in(message, clock_ms),
         key=message.key,

@@ -216,10 +216,10 @@ def a_stale_entry_moves_the_clock() -> Off:
     """An entry from an earlier epoch advances the clock. Only PySyncObj's queue can produce such entries."""
     apply = machine.apply
 
-    def moved(state: State, entry: Entry, term: int) -> Applied:
+    def moved(state: State, entry: Entry, term: int, reader: int | None) -> Applied:
         if isinstance(entry, Batch) and entry.stamp_ms > state.scalars.clock_ms:
             state.set_scalars(clock_ms=entry.stamp_ms)
-        return apply(state, entry, term)
+        return apply(state, entry, term, reader)
 
     with _library_queue_enabled(), patch("lockd.raft.replica.apply", moved):
         yield

@@ -192,6 +192,7 @@ class SimNode:
             settings=self.settings,
         )
         self.replica.referee, self.replica.is_foreign = self.referee, self.is_foreign
+        self.replica.reader = None  # The referee compares all nodes' answers.
         self.replica.is_truce = self.is_truce
         self.replica.is_tainted, self.replica.was_outvoted = TAINTED in self.disk.records, OUTVOTED in self.disk.records
         self._check_row_count()
