@@ -66,12 +66,11 @@ def _hold_records(locks: int, sessions: int) -> Iterator[tuple[bytes, bytes]]:
         yield STATE + b"h" + number, hold.SerializeToString()
 
 
-async def fill(clusters: Sequence[Cluster], locks: int) -> None:
-    """Gives every node of these clusters a store with the same locks."""
+async def fill(clusters: Sequence[Cluster], records: Iterator[tuple[bytes, bytes]]) -> None:
+    """Gives every node of these clusters a store with the same records."""
     nodes = [node for cluster in clusters for node in cluster.nodes.values()]
     with ExitStack() as stack:
         stores = [stack.enter_context(closing(open_store(node.data / STORE, node_id=node.id))) for node in nodes]
-        records = generated_records(locks)
         while batch := dict(islice(records, BATCH_RECORDS)):
             for store in stores:
                 await store.write(batch)
@@ -160,7 +159,7 @@ def measure(folder: Path, wrappers: dict[str, list[str]], locks: int, rounds: in
             cluster = Cluster(folder / f"cluster{number}", under=dict.fromkeys((1, 2, 3), wrapper).__getitem__)
             subjects.append(Subject(title, stack.enter_context(cluster), wrapper))
         began = time.monotonic()
-        asyncio.run(fill([subject.cluster for subject in subjects], locks))
+        asyncio.run(fill([subject.cluster for subject in subjects], generated_records(locks)))
         print(f"generated the stores after {time.monotonic() - began:.0f} s", flush=True)
         for subject in subjects:
             start(subject.cluster)

@@ -19,7 +19,6 @@ import psutil
 import uvloop
 
 from bench import harness, loops
-from bench.delays import with_slow_syncs
 from bench.gaps import FAULTS, gap_of_lockd
 from bench.loops import Window
 from bench.services import CALL_S, LockdRedisPort, LockdSingleCalls, Service, lockd_services
@@ -57,13 +56,10 @@ class Counterpart:
 
 
 @contextmanager
-def serving(checkout: Path, folder: Path, *, tls: str = "", sync_ms: int = 0) -> Iterator[JsonProcess]:
-    """Starts the cluster and the client of a checkout, and yields the process that controls them.
-
-    Each sync of a node takes `sync_ms` longer.
-    """
+def serving(checkout: Path, folder: Path, *, tls: str = "") -> Iterator[JsonProcess]:
+    """Starts the cluster and the client of a checkout, and yields the process that controls them."""
     checkout = checkout.resolve()
-    command = [sys.executable, "-c", _PROGRAM, str(checkout), str(folder), tls, str(sync_ms)]
+    command = [sys.executable, "-c", _PROGRAM, str(checkout), str(folder), tls]
     with JsonProcess(command, environment=os.environ | {"PYTHONPATH": str(checkout / "pyclient")}) as process:
         try:
             process.call("is_ready")
@@ -113,11 +109,11 @@ class _Requests:
 
 
 def main() -> None:
-    checkout, folder, tls, sync_ms = sys.argv[1:]
+    checkout, folder, tls = sys.argv[1:]
     harness.exit_on_sigterm()
 
     def under(_id: int) -> list[str]:
-        return [*of_checkout(Path(checkout)), *with_slow_syncs(int(sync_ms))]
+        return of_checkout(Path(checkout))
 
     has_redis_port = not tls and Path(checkout, "lockd", "redis_port").is_dir()
     with (running_with_redis if has_redis_port else running)(Path(folder), under=under, tls=tls or None) as cluster:

@@ -7,7 +7,6 @@ background load affects them equally: ratios are comparable between runs, but ra
 processes  blocking clients with their defaults, a process each, also of ZooKeeper; about 12 minutes
 tasks      64 asyncio tasks in one process, and their CPU time; about 3 minutes
 kills      failover, also of ZooKeeper; about 2 minutes
-leader     a CPU profile of the leader
 million    1,000,000 locks; 12 minutes, and only on request
 
 With --checkout, another checkout's nodes and client take part in the rounds of the first two parts. The ratios to it
@@ -38,7 +37,6 @@ from bench.services import (
     Service,
     lockd_services,
 )
-from bench.shares import leaders_shares
 from bench.workers import NameOf
 from tests.suites.redis_clients.nodes import running_with_redis
 from tests.support.cluster import ROOT
@@ -46,7 +44,7 @@ from tests.support.json_process import JsonProcess
 
 MANUAL = ROOT / "docs" / "performance.md"
 IN_THE_MANUAL = ("processes", "tasks", "kills")
-PARTS = ("processes", "tasks", "kills", "leader", "million")
+PARTS = ("processes", "tasks", "kills", "million")
 HEADLINES: dict[str, tuple[int, NameOf]] = {
     "one caller": (1, own_names),
     "16 processes with their own locks": (16, own_names),
@@ -57,7 +55,6 @@ HEADLINES: dict[str, tuple[int, NameOf]] = {
 
 TASKS = 64
 LOCKS, SESSIONS = 1_000_000, 10_000
-SHARES_S = 4.0
 
 
 @dataclass(frozen=True)
@@ -140,8 +137,6 @@ def measured(folder: Path, parts: Sequence[str], plan: Plan, checkout: Path | No
             if "kills" in parts:
                 with zookeeper.running_zookeeper(folder / "zookeeper-kills") as ensemble:
                     yield "kills", longest_gaps(cluster, etcd, ensemble, plan.kills)
-    if "leader" in parts:
-        yield "leader", uvloop.run(leaders_shares(folder / "leader", SHARES_S))
     if "million" in parts:
         yield "million", million(folder / "million")
 

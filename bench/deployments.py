@@ -1,4 +1,4 @@
-"""Compares the latency of lockd and etcd with the networks and disks of real deployments.
+"""Compares the latency of lockd and etcd with real networks and disks, and writes the tables into docs/performance.md.
 
 Each service has three nodes on loopback. Proxies delay the traffic between the nodes, and strace delays their syncs.
 Clients start at the leader, and reach it without delay. Each locks and unlocks a name of its own about twice a second,
@@ -28,9 +28,10 @@ import grpc
 import uvloop
 
 from bench import harness
+from bench.compare import MANUAL
 from bench.delays import HOST, slow_network, slow_syncs, with_slow_syncs
 from bench.etcd import Etcd
-from bench.figures import table, with_range
+from bench.figures import caption, table, with_range, write_block
 from bench.services import NOT_WAITING, EtcdService, Lockd, Locker
 from lockd_client import LockdError
 from tests.support.cluster import Cluster
@@ -53,6 +54,8 @@ class Deployment:
 STEADY = {"zones": Deployment(2, 4), "hard-disks": Deployment(0, 20), "regions": Deployment(60, 4)}
 BEFORE_SLOWDOWN = Deployment(2, 0)
 PARTS = (*STEADY, "slow-leader")
+BLOCKS = ("bench/deployments.py", "bench/deployments.py --part slow-leader")
+"""The comments that mark the two tables in the manual."""
 
 
 @dataclass
@@ -186,12 +189,17 @@ async def slow_leader_table(folder: Path, options: argparse.Namespace) -> str:
 
 async def report(folder: Path, options: argparse.Namespace) -> None:
     parts = options.part or PARTS
+    size = f"--rounds {options.rounds} --seconds {options.seconds} --clients {options.clients}"
+    source = caption("deployments", size, folder)
     if rows := [row for part in parts if part in STEADY for row in await steady_rows(folder, part, options)]:
         text = table(["ms per pair", "lower bound", "lockd", "etcd", "ratio", "failed calls"], rows)
         print(text, "\n", flush=True)
+        if set(parts) >= STEADY.keys():  # Fewer parts would remove rows from the page.
+            write_block(options.page, BLOCKS[0], f"{text}\n\n{source}")
     if "slow-leader" in parts:
         text = await slow_leader_table(folder, options)
         print(text, "\n", flush=True)
+        write_block(options.page, BLOCKS[1], f"{text}\n\n{source}")
 
 
 def main() -> int:
@@ -202,6 +210,7 @@ def main() -> int:
         "--seconds", type=harness.count, default=5, help="per measurement, tripled on a slow leader; default: 5"
     )
     parser.add_argument("--clients", type=harness.count, default=12, help="default: 12")
+    parser.add_argument("--page", type=Path, default=MANUAL, help="write the tables here instead of in the manual")
     options = parser.parse_args()
     harness.require("etcd", "strace")
     with harness.workspace(options.folder) as folder:

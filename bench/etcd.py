@@ -209,6 +209,13 @@ class EtcdClient:
             puts = [M["Change"](put=M["PutRequest"](key=key, lease=self._lease)) for key in keys]
             await self._txn(M["TxnRequest"](success=puts))
 
+    async def hold_with_own_leases(self, names: list[str]) -> None:
+        """Writes a key for each name, attached to a new lease."""
+        leases = await asyncio.gather(*[self._grant(M["GrantRequest"](ttl=LEASE_S)) for _ in names])
+        puts = [{"put": {"key": name.encode(), "lease": lease.id}} for name, lease in zip(names, leases, strict=True)]
+        for batch in batched(puts, TXN_KEYS_MAX, strict=False):
+            await self._txn(M["TxnRequest"](success=batch))
+
     async def count(self, prefix: str, page: int) -> int:
         """Lists all keys with this prefix, page by page, and returns their number."""
         key, end, found = prefix.encode(), prefix.encode() + b"\xff", 0

@@ -13,7 +13,7 @@ from pathlib import Path
 from bench.figures import load, machine
 from tests.compatibility.released import NoHistory, unpack_code
 
-DEBIAN_PACKAGES = {"etcd": "etcd-server"}
+DEBIAN_PACKAGES = {"etcd": "etcd-server", "etcdctl": "etcd-client"}
 """The packages that are not named after their program."""
 
 

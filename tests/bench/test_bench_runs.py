@@ -36,15 +36,6 @@ def test_one_lock_benchmark_prints_its_table(tmp_path):
 
 
 @pytest.mark.long_bench
-def test_single_calls_benchmark_prints_its_tables(tmp_path):
-    few = ("--part", "backlog", "--part", "disk", "--passes", "1", "--seconds", "0.2", "--callers", "4")
-    text = printed("single_calls", *few, "--baseline", "HEAD", "--folder", str(tmp_path))
-    table = rows(text)
-    assert all(int(table[row][0]) > 0 for row in ("one node", "the leader of three", "sync +0 ms/single/4")), text
-    assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.long_bench
 def test_many_locks_benchmark_prints_its_table(tmp_path):
     few = ("--locks", "300", "--sessions", "20", "--rounds", "1", "--calls", "3", "--ttl", "3")
     text = printed("many_locks", *few, "--folder", str(tmp_path))
@@ -71,6 +62,19 @@ def test_busy_threads_benchmark_prints_its_table(tmp_path):
     text = printed("busy_threads", "--rounds", "1", "--seconds", "2", "--baseline", "HEAD", "--folder", str(tmp_path))
     assert float(rows(text)["gunicorn with 32 threads, saturated"][-1]) > 0, text
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.long_bench
+@pytest.mark.skipif(not all(map(shutil.which, ("etcd", "etcdctl"))), reason="etcd or etcdctl is not installed")
+def test_list_benchmark_runs_every_part_and_updates_the_result_tables(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text("\n".join(f"<!-- bench/lists.py --part {part} -->\n<!-- end -->" for part in ("locks", "others")))
+    few = ("--rows", "100", "--rounds", "1", "--seconds", "0.2", "--baseline", "HEAD")
+    text = printed("lists", *few, "--page", str(page), "--folder", str(tmp_path))
+    assert text.count("ratio of elapsed") == 8, text
+    assert int(rows(text)["client.list(), baseline"][0]) > 0, text
+    assert rows(page.read_text()).keys() >= {"`etcdctl get --prefix`", "`client.List()`", "`GET /v1/sessions`"}
+    assert list(tmp_path.iterdir()) == [page]
 
 
 def test_benchmark_refuses_a_count_of_zero():
@@ -124,7 +128,7 @@ def test_reports_benchmark_prints_a_row_for_each_query(tmp_path):
 def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_path):
     page, state = tmp_path / "page.md", tmp_path / "state"
     state.mkdir()
-    parts = ("processes", "tasks", "kills", "leader")
+    parts = ("processes", "tasks", "kills")
     page.write_text("\n".join(f"<!-- bench/compare.py --part {part} -->\nold\n<!-- end -->" for part in parts))
     few = ("--rounds", "1", "--seconds", "0.1", "--kills", "1", "--tasks-max", "4")
     chosen = [word for part in parts for word in ("--part", part)]
@@ -136,7 +140,6 @@ def test_comparison_benchmark_updates_the_result_tables_in_a_markdown_file(tmp_p
     assert table.keys() >= {"one caller", "one lock with 64 waiters"}
     assert len(table["leader killed"]) == len(table["leader frozen"]) == 3
     assert table.keys() >= {"lockd, one client for all tasks", "lockd's Redis port"}
-    assert all(0 <= int(share.removesuffix(" %")) <= 100 for part in ("raft", "persistence") for share in table[part])
     assert list(state.iterdir()) == []
 
 
@@ -177,11 +180,6 @@ def test_startup_benchmark_compares_lockd_run_with_a_baseline():
 @pytest.mark.long_bench
 def test_crontab_benchmark_prints_its_table():
     assert len(rows(printed("crontab", "--jobs", "2", "--rounds", "1"))) > 2
-
-
-@pytest.mark.long_bench
-def test_profile_of_the_leader_is_printed_as_a_table():
-    assert len(rows(printed("shares", "--seconds", "0.2"))) > 2
 
 
 @pytest.mark.long_bench

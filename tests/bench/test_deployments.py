@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from bench.deployments import SLOW_SYNC_MS, Sample
+from bench.deployments import BLOCKS, SLOW_SYNC_MS, Sample
 from tests.bench.output import printed, rows
 
 
@@ -27,10 +27,12 @@ def test_benchmark_recovery_time_ends_after_the_last_second_with_slow_or_no_resp
 @pytest.mark.long_bench
 @pytest.mark.skipif(not all(map(shutil.which, ("etcd", "strace"))), reason="etcd or strace is not installed")
 def test_deployment_benchmark_latencies_include_the_injected_delays(tmp_path):
-    parts = ("--part", "hard-disks", "--part", "regions", "--part", "slow-leader")
-    table = rows(printed("deployments", *parts, "--rounds", "1", "--seconds", "1", "--folder", str(tmp_path)))
+    page = tmp_path / "page.md"
+    page.write_text("\n".join(f"<!-- {block} -->\n<!-- end -->" for block in BLOCKS))
+    printed("deployments", "--rounds", "1", "--seconds", "1", "--page", str(page), "--folder", str(tmp_path))
+    table = rows(page.read_text())
     for part in ("hard-disks", "regions", "regions, not waiting"):
         lower_bound, lockd, etcd = map(int, table[part][:3])
         assert min(lockd, etcd) >= lower_bound
     assert all(float(cell) >= SLOW_SYNC_MS for cell in table["ms after 2 s"])
-    assert list(tmp_path.iterdir()) == []
+    assert list(tmp_path.iterdir()) == [page]
