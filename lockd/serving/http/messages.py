@@ -16,9 +16,11 @@ from google.protobuf.message import Message
 from lockd.machine.constants import NAMES_PER_REQUEST_MAX
 from lockd.serving.errors import invalid
 
+type Encoder = Callable[[Any], str]
+
 _BOOLS = {"true": True, "1": True, "false": False, "0": False}
 
-_SCALAR_ENCODERS: dict[int, Callable[[Any], str]] = {
+_SCALAR_ENCODERS: dict[int, Encoder] = {
     FieldDescriptor.TYPE_BOOL: ("false", "true").__getitem__,
     FieldDescriptor.TYPE_STRING: encode_basestring_ascii,
     FieldDescriptor.TYPE_UINT32: str,
@@ -66,12 +68,13 @@ async def _append_json(message: Message, parts: list[str]) -> None:
 async def _list_parts(elements: Iterable[Message], kind: Descriptor) -> list[str]:
     """Returns the pieces of the JSON of a list that is not empty."""
     parts: list[str] = []
-    flat, size = _flat_encoder(kind), 0
+    encode, size = _encoder(kind), 0
     for element in elements:
-        size += element.ByteSize()
+        own_size = element.ByteSize()
+        size += own_size
         parts.append(", " if parts else "[")
-        if flat:
-            parts.append(flat(element))
+        if encode and own_size <= STEP_BYTES:
+            parts.append(encode(element))
         else:
             await _append_json(element, parts)
         if size >= STEP_BYTES:
@@ -81,23 +84,44 @@ async def _list_parts(elements: Iterable[Message], kind: Descriptor) -> list[str
 
 
 @cache
-def _flat_encoder(kind: Descriptor) -> Callable[[Message], str] | None:
-    """Returns a faster to_json() for a type that has only simple fields, or None for any other type.
+def _encoder(kind: Descriptor) -> Encoder | None:
+    """Returns a faster to_json() for a type, or None if it has a field of an unusual kind. It must not contain itself.
 
-    A timeline has thousands of such messages, and json_format examines the type of every field again for each one.
+    A list has thousands of messages, and json_format examines the type of every field again for each one.
     """
-    encoders = [encode for field in kind.fields if (encode := _scalar_encoder(field))]
-    if len(encoders) < max(2, len(kind.fields)):  # attrgetter() returns a tuple only for several names.
+    if kind.file.package == "google.protobuf":  # The well-known types have forms of their own.
         return None
-    values_of = attrgetter(*[field.name for field in kind.fields])
-    template = "{" + ", ".join(f'"{field.json_name}": %s' for field in kind.fields) + "}"
-    return lambda message: template % tuple(map(call, encoders, values_of(message), strict=True))
+    fields = [(field, encode) for field in kind.fields if (encode := _field_encoder(field))]
+    always = [(field, encode) for field, encode in fields if not field.has_presence]
+    if len(fields) < len(kind.fields) or len(always) < 2:  # attrgetter() returns a tuple only for several names.
+        return None
+    optional = [(field.name, f', "{field.json_name}": ', encode) for field, encode in fields if field.has_presence]
+    values_of, encoders = attrgetter(*[field.name for field, _ in always]), [encode for _, encode in always]
+    template = "{" + ", ".join(f'"{field.json_name}": %s' for field, _ in always)
+
+    def encode_message(message: Message) -> str:
+        text = template % tuple(map(call, encoders, values_of(message), strict=True))
+        for name, key, encode in optional:
+            if message.HasField(name):
+                text += key + encode(getattr(message, name))
+        return text + "}"
+
+    return encode_message
 
 
-def _scalar_encoder(field: Any) -> Callable[[Any], str] | None:
-    """Returns a function that converts the field's value to JSON, or None if the field is not of a simple kind."""
-    if field.is_repeated or field.has_presence:
-        return None
+def _field_encoder(field: Any) -> Encoder | None:
+    """Returns a function that converts the field's value to JSON, or None if the field is of an unusual kind."""
+    kind = field.message_type
+    if kind is not None and kind.GetOptions().map_entry:
+        is_text = all(part.type == FieldDescriptor.TYPE_STRING for part in kind.fields)
+        return (lambda pairs: json.dumps(dict(pairs)) if pairs else "{}") if is_text else None
+    encode = _scalar_encoder(field) if kind is None else _encoder(kind)
+    if encode and field.is_repeated:
+        return lambda items: f"[{', '.join(map(encode, items[:]))}]" if items else "[]"
+    return encode
+
+
+def _scalar_encoder(field: Any) -> Encoder | None:
     if field.enum_type is not None:
         names = {value.number: f'"{value.name}"' for value in field.enum_type.values}
         return lambda number: names.get(number) or str(number)
