@@ -91,7 +91,7 @@ def decode_past(name: str, data: bytes) -> pb.Past:
 
 def wants_of(name: str, stored: pb.Past) -> tuple[Want, ...]:
     """Returns the locks of a row. A row for one exclusive lock stores none, because its key has the name."""
-    return tuple([Want(want.name, _MODES[want.mode]) for want in stored.wants]) or (Want(name, _EXCLUSIVE),)
+    return tuple([Want(want.name, _MODES[want.mode]) for want in stored.wants[:]]) or (Want(name, _EXCLUSIVE),)
 
 
 def _stored_row(ended: Ended) -> pb.Past:

@@ -2,12 +2,15 @@
 
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import cached_property
 from heapq import merge
 from itertools import chain, islice
 from operator import itemgetter
 from typing import cast
+
+from msgspec import Struct
+from msgspec.structs import replace
 
 from lockd.history.by_name import ENDS, decode_past, wants_of
 from lockd.history.coverage import Downtime, complete_since_ms, outages
@@ -57,8 +60,7 @@ class HistoryQuery:
     """Whether each attempt at a scheduled job has one row, without those of its standbys and of its scheduler."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HistoryRow:
+class HistoryRow(Struct, frozen=True, gc=False, kw_only=True):
     """Describes one hold of a lock, one wait that ended without a grant, or one intervention.
 
     Times are on the cluster's clock, except for the `*_wall_ms` fields, which are 0 if unknown.
@@ -292,7 +294,7 @@ class _PageReader:
             by=stored.by,
             by_identity=stored.by_identity,
             by_credential=stored.by_credential,
-            slots=tuple(Slots(each.name, each.take, each.limit, tuple(each.held)) for each in stored.slots),
+            slots=tuple(Slots(each.name, each.take, each.limit, tuple(each.held)) for each in stored.slots[:]),
             replaces=stored.replaces,
             replaced_by=stored.replaced_by,
             asked=Asked(asked.reason, asked.by, asked.by_identity, asked.since_ms) if asked else None,

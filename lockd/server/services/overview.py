@@ -5,8 +5,8 @@ chunks, and other calls run in between.
 """
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Iterable, Iterator
-from heapq import nsmallest
 from itertools import islice
 
 from lockd.access import validation
@@ -83,21 +83,23 @@ class Overview:
         policy.check_valid(caller.credential)
         validation.check_text("owner_part", message.owner_part, admission.limits.owner_bytes, "owner_bytes")
         is_restricted = policy.is_restricted(caller.credential)
-        found = [
-            lease
-            async for lease in _in_chunks(state.leases.values())
-            if lease.is_session
-            and lease.id in state.leases
-            and not state.has_lapsed(lease.id)
-            and lease.id > message.after
-            and message.owner in ("", lease.owner)
-            and owner_matches(lease.owner, message.owner_part)
-            and (not is_restricted or lease.caller == caller.identity)
-        ]
-        page = nsmallest(limit, found, key=lambda lease: lease.id)
+        ids, found = sorted(state.leases), list[pb.SessionEntry]()
+        async for id in _in_chunks(ids[bisect_right(ids, message.after) :]):
+            lease = state.leases.get(id)
+            if (
+                lease
+                and lease.is_session
+                and not state.has_lapsed(id)
+                and message.owner in ("", lease.owner)
+                and owner_matches(lease.owner, message.owner_part)
+                and (not is_restricted or lease.caller == caller.identity)
+            ):
+                found.append(_session(state, lease))
+                if len(found) > limit:
+                    break
         return pb.ListSessionsResponse(
-            sessions=[_session(state, lease) for lease in page],
-            next=page[-1].id if len(found) > limit else 0,
+            sessions=found[:limit],
+            next=found[limit - 1].session_id if len(found) > limit else 0,
             clock_ms=admission.clock_ms,
             staleness=staleness_of(admission.replica),
         )
