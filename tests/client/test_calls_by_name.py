@@ -1,11 +1,14 @@
 """Tests `List()`, and the errors for mixing up the calls that take a name with those that take a token."""
 
 import inspect
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 from lockd_client import AsyncLockdClient, InvalidArgument, LockdClient
+from lockd_client._rpc import calls, listings
+from lockd_client.proto.lockd_pb2 import ListResponse
 
 
 def test_list_names_each_held_lock_once_and_in_order(lockd_client: LockdClient) -> None:
@@ -17,6 +20,31 @@ def test_list_names_each_held_lock_once_and_in_order(lockd_client: LockdClient) 
     with lockd_client.lock_all(["b", "a"]), lockd_client.semaphore("gpu", slots=4, take=2):
         assert lockd_client.List() == ["a", "b", "db/", "gpu", "plain", "shared"]
     assert lockd_client.List() == ["db/", "plain", "shared"]
+
+
+async def test_both_clients_list_every_page_once(lockd_client: LockdClient, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(calls, "PAGE", 2)
+    monkeypatch.setattr(listings, "PAGE", 1)
+    names = list("abcdefghijk")
+    with lockd_client.lock_all(names):
+        assert [holder.name for holder in lockd_client.list()] == names
+        assert lockd_client.List() == names
+        async with AsyncLockdClient(endpoints=lockd_client.endpoints) as client:
+            assert [holder.name async for holder in client.list()] == names
+
+
+def test_listing_fetches_a_page_ahead_only_after_its_first() -> None:
+    pages = listings.Pages("", "", None, waiters=False)
+    asked: list[list[str]] = []
+    while pages.has_more:
+        asked.append([])
+        flow = pages.read()
+        with suppress(StopIteration):
+            call: Any = next(flow)
+            while True:
+                asked[-1].append(call.message.after)
+                call = flow.send(ListResponse(next={"": "a", "a": "b", "b": "c", "c": ""}[call.message.after]))
+    assert asked == [[""], ["a", "b"], ["c"], []]
 
 
 def test_unlock_with_a_name_names_the_call_that_takes_one(lockd_client: Any) -> None:

@@ -113,21 +113,19 @@ class _Queries:
     async def list(self, prefix: str = "", owner: str = "", *, mode: Mode | None = None) -> AsyncIterator[Holder]:
         """Yield the current holds, sorted by name.
 
-        Holds are fetched in pages as you iterate. Each page is consistent, but locks can change between pages.
+        Holds are fetched in pages as you iterate, up to one page ahead. Each page is consistent, but locks can change
+        between pages.
 
         Args:
             prefix: Include only locks whose names begin with this.
             owner: Include only this owner. By default, all owners are included.
             mode: Include only this mode. By default, both modes are included.
         """
-        after = ""
-        while True:
-            page = await self._transport.run(listings.page(prefix, after, owner, mode, waiters=False))
+        pages = listings.Pages(prefix, owner, mode, waiters=False)
+        while pages.has_more:
+            page = await self._transport.run(pages.read())
             for holder in page.holders:
                 yield holder
-            if not page.next:
-                return
-            after = page.next
 
     async def waiters(self, prefix: str = "", owner: str = "", *, mode: Mode | None = None) -> AsyncIterator[Waiter]:
         """Yield the current waiters. The waiters for each lock are in queue order.
@@ -137,14 +135,11 @@ class _Queries:
             owner: Include only this owner. By default, all owners are included.
             mode: Include only this mode. By default, both modes are included.
         """
-        after = ""
-        while True:
-            page = await self._transport.run(listings.page(prefix, after, owner, mode, waiters=True))
+        pages = listings.Pages(prefix, owner, mode, waiters=True)
+        while pages.has_more:
+            page = await self._transport.run(pages.read())
             for waiter in page.waiters:
                 yield waiter
-            if not page.next:
-                return
-            after = page.next
 
     async def status(self, endpoint: str | None = None) -> Status:
         """Return one node's view of itself and the cluster.

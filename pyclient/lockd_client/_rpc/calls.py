@@ -57,6 +57,7 @@ class Call[T]:
         retry_window: Lets the call outlast its timeout, because its caller is waiting for a lock.
         is_idempotent: Whether the call may be repeated with a new request id, once its own has become too old.
         is_essential: Whether running work needs this lock to finish, so that `Engine.cancel_waits()` spares the call.
+        meanwhile: A short computation that the caller runs after it has submitted the call, and before it waits.
     """
 
     method: Method[Any, Any]
@@ -73,6 +74,7 @@ class Call[T]:
     retry_window: RetryWindow | None = None
     is_idempotent: bool = False
     is_essential: bool = False
+    meanwhile: Callable[[], object] | None = None
 
     @property
     def repeat(self) -> Repeat:

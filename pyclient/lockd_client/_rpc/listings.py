@@ -1,6 +1,7 @@
-"""Reads all holders and waiters of a lock, page by page."""
+"""Reads the holders and waiters of one lock or of many, page by page."""
 
 from dataclasses import replace
+from functools import cache, partial
 
 from lockd_client._arguments import build
 from lockd_client._rpc import calls, methods, translate
@@ -41,6 +42,29 @@ def page(prefix: str, after: str, owner: str, mode: Mode | None, *, waiters: boo
     call = calls.page(prefix, after, owner=owner, mode=mode, waiters=waiters)
     answer = yield Call(call.method, call.message)
     return translate.page_of(answer)
+
+
+class Pages:
+    """Reads the pages of a listing in order.
+
+    From the second on, the node builds the next page while the client converts one. A caller that stops within the
+    first page never pays for another.
+    """
+
+    def __init__(self, prefix: str, owner: str, mode: Mode | None, *, waiters: bool) -> None:
+        self._call = partial(calls.page, prefix, owner=owner, mode=mode, waiters=waiters)
+        self._after = ""
+        self._ahead: lockd_pb2.ListResponse | None = None
+        self.has_more = True
+
+    def read(self) -> Flow[translate.Page]:
+        """Returns the next page. Call it only while `has_more` is set."""
+        answer = self._ahead or (yield Call(methods.LIST, self._call(self._after).message))
+        convert = cache(partial(translate.page_of, answer))
+        if self._after and answer.next:
+            self._ahead = yield Call(methods.LIST, self._call(answer.next).message, meanwhile=convert)
+        self._after, self.has_more = answer.next, bool(answer.next)
+        return convert()
 
 
 def names() -> Flow[list[str]]:
