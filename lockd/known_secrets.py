@@ -3,12 +3,18 @@
 lockd/passwords.py recognizes a password by the text around it. This module is for secrets whose values are known.
 """
 
+import os
 import re
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
 from lockd.passwords import KEYWORD, MASK, find_password, password_spans
+from lockd_client._config import files
+from lockd_client._config.settings import ClientArguments, resolve
+from lockd_client.errors import InvalidArgument
 
 PASSWORD_MIN: Final = 4
 """A shorter value, such as that of FIRST_PASS=1, occurs all over an output. It is masked only after its name."""
@@ -20,7 +26,7 @@ KEY_MIN: Final = 16
 _PASSWORD = re.compile(r"(?:password|passwd|_pwd|_pw|(?:^|_|db)pass|^lockd_token)\d*$", re.IGNORECASE)
 _TOKEN = re.compile(r"(?:token|secret|api_?key|credential|password|passphrase)s?(?![a-z])", re.IGNORECASE)
 _KEY = re.compile(r"keys?(?![a-z])", re.IGNORECASE)
-_LOCATION = re.compile(r"_(?:file|path|dir|directory|name)$", re.IGNORECASE)
+_NO_SECRET = re.compile(r"_(?:file|path|dir|directory|name)$|^lockd_(?:run_)?key$", re.IGNORECASE)
 _FIELD_NAME = rf"""(?i:{KEYWORD}|-pass)(?=["']?[ ]?[:=])"""
 
 
@@ -40,7 +46,25 @@ def secret_variables(environment: Mapping[str, str]) -> set[str]:
 
 def _is_token(name: str, value: str) -> bool:
     kinds = (_TOKEN, TOKEN_MIN), (_KEY, KEY_MIN)
-    return not _LOCATION.search(name) and any(kind.search(name) and len(value) >= least for kind, least in kinds)
+    if _NO_SECRET.search(name) or not any(kind.search(name) and len(value) >= least for kind, least in kinds):
+        return False
+    return not (os.path.isabs(value) and os.path.exists(value))  # A key in Base64 can also begin with a slash.
+
+
+def in_environment(environment: Mapping[str, str], declared: Collection[str] = ()) -> Iterator[str]:
+    """Yields the token that lockd's client finds, and the secrets in variables, which include the `declared` ones."""
+    yield from in_variables(environment, declared)
+    with suppress(InvalidArgument):  # The caller's own client reports that.
+        client = resolve(ClientArguments(), environment)
+        yield from filter(None, [client.token])
+        yield from in_file(client.token_file)
+
+
+def in_file(path: Path | str | None) -> Iterator[str]:
+    """Yields the present content of a file that contains one secret, if it can be read."""
+    if path:
+        with suppress(OSError):  # Whatever uses the file reports that.
+            yield files.secret(files.read(path)).decode(errors="replace")
 
 
 def in_variables(environment: Mapping[str, str], declared: Collection[str] = ()) -> Iterator[str]:
@@ -63,7 +87,9 @@ def in_urls(*texts: str) -> set[str]:
 
 def mask_known(text: str, secrets: Collection[str], *, is_cut: bool) -> str:
     """Masks each of `secrets` wherever it occurs. If the text `is_cut` inside of one, that part is dropped."""
-    longest_first = sorted(filter(None, secrets), key=len, reverse=True)
+    # An output has replacement characters where a variable has surrogates for bytes that are not UTF-8.
+    decoded = {secret.encode(errors="surrogateescape").decode(errors="replace") for secret in secrets}
+    longest_first = sorted(filter(None, {*secrets, *decoded}), key=len, reverse=True)
     if not longest_first:
         return text
     beginnings = (secret[:size] for secret in longest_first for size in range(1, len(secret)))

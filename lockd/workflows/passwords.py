@@ -1,18 +1,15 @@
 """Masks passwords before data reaches a log, a report, a response or another service.
 
-lockd/passwords.py finds them in a text. This module adds nested data, and text that is cut off.
+lockd/passwords.py finds them in a text. This module adds nested data.
 """
 
-import json
 import re
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, unquote
 
-from lockd.passwords import HOST, KEYWORD, MASK, NO_PASSWORD, USER, find_password, mask_text
+from lockd.passwords import KEYWORD, MASK, find_password, mask_text
 
-_ENDS_USER = re.compile(rf"@{HOST}(?:[/?\s]|:\d)")
-_SEPARATOR = re.compile("[:=]")
 _QUERY = re.compile(r"/[^/@?]*(\?)\w+=")
 _SECRET_KEY = re.compile(rf"(?:{KEYWORD}|^-{{1,2}}pass|db_?pass)$", re.IGNORECASE)
 
@@ -28,33 +25,6 @@ def mask_passwords(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [mask_passwords(each) for each in value]
     return value
-
-
-def mask_unfinished(text: str, *, is_cut: bool) -> str:
-    """Masks the start of a password whose end is missing from the text, so that mask_passwords() cannot recognize it.
-
-    `is_cut` says that the text is likely to stop in the middle of a line. Every password follows a colon or an equals
-    sign, so the last line is then shown only up to the first of those. Otherwise only an unfinished URL is masked.
-    A last line that is a whole JSON object or array was not cut, so it is kept.
-    """
-    last_line = max(text.rfind("\n"), text.rfind("\r")) + 1
-    if _is_json(text[last_line:]):
-        return mask_unfinished(text[:last_line], is_cut=is_cut) + text[last_line:]
-    if is_cut and (separator := _SEPARATOR.search(text, last_line)):
-        return mask_unfinished(text[: separator.start()], is_cut=True) + separator[0]
-    # If two streams share a pipe, whole lines of one can follow the unfinished line of the other.
-    user = USER.match(text, max(text.rfind("://"), 0 if is_cut else last_line))
-    if not user or " " in user[1] or NO_PASSWORD.match(text, user.end()) or _ENDS_USER.search(text, user.end()):
-        return text
-    _, newline, later_lines = text[user.end() : last_line].partition("\n")
-    return text[: user.end()] + MASK + newline + later_lines
-
-
-def _is_json(text: str) -> bool:
-    try:
-        return isinstance(json.loads(text), dict | list)
-    except ValueError, RecursionError:
-        return False
 
 
 def has_password(value: Any) -> bool:

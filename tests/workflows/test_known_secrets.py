@@ -1,10 +1,11 @@
 """Tests which variables are secret, and that no part of their values is left in an output."""
 
 import json
+import os
 
 import pytest
 
-from lockd.known_secrets import in_variables, mask_known, password_variables, secret_variables
+from lockd.known_secrets import in_environment, in_variables, mask_known, password_variables, secret_variables
 from lockd.passwords import mask_text
 
 PEM = "-----BEGIN PRIVATE KEY-----\n" + "".join(f"{'Z' * 63}{line}\n" for line in "ABC") + "-----END PRIVATE KEY-----\n"
@@ -52,6 +53,9 @@ def test_token_or_key_is_masked_but_is_no_password(name, value):
         ("CREDENTIALS_DIRECTORY", "/run/credentials/lockd"),
         ("SSH_KEY_FILE", "/home/ada/.ssh/id_ed25519"),
         ("SECRETS_DIR", "/run/secrets"),
+        ("LOCKD_RUN_KEY", "2026-12-30T04:00/manual-414004"),
+        ("LOCKD_KEY", "/etc/lockd/missing.key"),
+        ("GOOGLE_APPLICATION_CREDENTIALS", os.devnull),
         ("PWD", "/srv/dumps"),
         ("OLDPWD", "/srv/dumps"),
         ("MYSQL_PWD", ""),
@@ -68,6 +72,7 @@ def test_harmless_value_is_shown(name, value):
         ("LOCKD_TOKEN", "Z" * 40, "Bearer " + "Z" * 40, "Bearer ***"),
         ("MYSQL_PWD", "ZZZZ", "mysql -pZZZZ", "mysql -p***"),
         ("PGPASSWORD", "ZZZZ\n", "with ZZZZ.", "with ***."),
+        ("PGPASSWORD", os.fsdecode(b"ZZ\xe9ZZ"), "with ZZ\ufffdZZ.", "with ***."),
         ("DECLARED", "ZZZZ", "key ZZZZ", "key ***"),
         ("JOBS_URI", "mysql://ada:ZZ%2FZZ@db/jobs", "ada ZZ/ZZ ZZ%2FZZ db", "ada *** *** db"),
         ("FIRST_PASS", "1", "FIRST_PASS=1 rows=1", "*** rows=1"),
@@ -75,6 +80,11 @@ def test_harmless_value_is_shown(name, value):
 )
 def test_password_of_a_variable_is_masked(name, value, printed, shown):
     assert masked(printed, {name: value}) == shown
+
+
+def test_token_in_the_clients_file_is_found(tmp_path):
+    (tmp_path / "token").write_text("Z" * 40 + "\n")
+    assert "Z" * 40 in set(in_environment({"LOCKD_TOKEN_FILE": str(tmp_path / "token")}))
 
 
 @pytest.mark.parametrize("printed", [PEM, " ".join(PEM.split()), json.dumps(PEM), PEM.replace("\n", "\r\n")])

@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from lockd.output_tails import OUTPUT_MAX, safe_tail
 from lockd.supervision import runner
 from lockd.workflows import subprocesses
 from lockd.workflows.event.checks import EVENT_MAX
 from lockd.workflows.passwords import mask_passwords
 from lockd.workflows.steps import Stopped
-from lockd.workflows.subprocesses import LIVE_OUTPUT_MAX, OUTPUT_MAX, output_interval, safe_tail
+from lockd.workflows.subprocesses import LIVE_OUTPUT_MAX, output_interval
 from tests.support.eventually import TIMEOUT_S
 
 LINES = (  # Only passwords contain Z.

@@ -1,12 +1,6 @@
-"""Tests that a service finds the secrets in its files and settings."""
+"""Tests that a service finds the secrets in its settings."""
 
 from lockd.workflows import own_secrets
-
-
-def test_token_in_the_clients_file_is_found(monkeypatch, tmp_path):
-    (tmp_path / "token").write_text("Z" * 40 + "\n")
-    monkeypatch.setenv("LOCKD_TOKEN_FILE", str(tmp_path / "token"))
-    assert "Z" * 40 in set(own_secrets.in_environment())
 
 
 def test_secrets_of_the_settings_are_found_although_a_file_is_missing(tmp_path):

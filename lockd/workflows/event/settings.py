@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from lockd.config.values import ConfigError
-from lockd.known_secrets import in_urls
+from lockd.known_secrets import in_environment, in_urls
 from lockd.workflows import own_secrets
 from lockd.workflows.credentials import ServiceCredentials
 from lockd.workflows.event import lookups
@@ -62,7 +62,7 @@ class Settings:
         """Returns the service's passwords and tokens as they are now, which no command's stored output may show."""
         processes = self.lookups.processes.values()
         return {
-            *own_secrets.in_environment({name for process in processes for name in process.secrets or ()}),
+            *in_environment(os.environ, {name for process in processes for name in process.secrets or ()}),
             *own_secrets.in_settings(self.values),
             *in_urls(*(process.hive.uri for process in processes if process.hive)),
             *in_urls(*(word for process in processes for word in process.command)),
