@@ -28,6 +28,7 @@ class Comment(NamedTuple):
     name: str
     options: RunOptions
     overlaps: bool = False
+    keeps_output: bool = False
 
 
 def parse_comment(text: str, expression: str, zone: str | None) -> Comment:
@@ -42,10 +43,11 @@ def parse_comment(text: str, expression: str, zone: str | None) -> Comment:
         raise BadComment(f"the name must be 1 to {NAME_BYTES_MAX} bytes of printable characters")
     values: dict[str, Any] = {"cron": expression, "timezone": zone, **_parse_options(words)}
     overlaps = values.pop("overlap", False)
+    keeps_output = values.pop("keep_output", False)
     if overlaps and len(name.encode()) > OVERLAPPING_NAME_BYTES_MAX:
         raise BadComment(f"with --overlap, the name must be at most {OVERLAPPING_NAME_BYTES_MAX} bytes")
     try:
-        return Comment(name, RunOptions(**values, no_retry="attempts" not in values), overlaps)
+        return Comment(name, RunOptions(**values, no_retry="attempts" not in values), overlaps, keeps_output)
     except (ConflictingOptions, InvalidOption) as error:
         raise BadComment(str(error)) from None
 
@@ -83,7 +85,7 @@ _PARSERS: dict[str, Callable[[str], object]] = {
     "when_asked": parse_signal,
 }
 """The fields of `RunOptions` that a comment can give a value, each with the function that parses it."""
-_FLAGS = ("close", "no_wait", "overlap", "quiet", "trust_exit_code")
+_FLAGS = ("close", "keep_output", "no_wait", "overlap", "quiet", "trust_exit_code")
 _FIELDS = {option_name(field): field for field in (*_PARSERS, *_FLAGS)}
 _SHORT_FIELDS = {"-w": "wait", "-n": "no_wait", "-o": "close", "-q": "quiet"}
 

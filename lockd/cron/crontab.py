@@ -43,6 +43,7 @@ class CrontabJob:
     schedule: CronSchedule
     options: RunOptions = field(default_factory=RunOptions)
     overlaps: bool = False
+    keeps_output: bool = False
     command: str
     input: str = ""
     variables: Mapping[str, str] = field(default_factory=dict)
@@ -190,6 +191,7 @@ class _Parser:
             schedule=schedule,
             options=comment.options,
             overlaps=comment.overlaps,
+            keeps_output=comment.keeps_output,
             command=command,
             input=text,
             variables=self._variables,

@@ -11,6 +11,7 @@ from contextlib import ExitStack
 from lockd.cron.log import Log
 from lockd.cron.spawning import Files, Request, Spawner
 from lockd.logs.writer import start_thread
+from lockd.output_tails import COLLECTED_MAX
 from lockd.run.scheduler_link import Event
 from lockd.supervision.kernel import is_readable
 from lockd.wording import duration
@@ -29,6 +30,9 @@ class JobRun:
         """Becomes true when the job starts, or false if the process ends before that."""
         self.ended: Future[int] = Future()
         """The exit status of the process. It is set once the job's result has been logged."""
+        self.last_output = b""
+        """The end of what the job and its `lockd run` have written, without any masking. It is set before `ended`."""
+        self._tail = bytearray()
         self._name = name
         self._key = key
         self._log = log
@@ -76,6 +80,7 @@ class JobRun:
             self._log_result(code)
         else:
             self.started.set_result(False)
+        self.last_output = bytes(self._tail)
         self.ended.set_result(code)
         while self._read_output():  # A daemon that the job has started may still write.
             pass
@@ -102,6 +107,8 @@ class JobRun:
         if within is not None and not is_readable(self._output, within):
             return True
         data = os.read(self._output, CHUNK_BYTES)
+        self._tail += data
+        del self._tail[:-COLLECTED_MAX]
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
         if lines:
             self._log.relay(self._name, lines)

@@ -70,6 +70,7 @@ class Scheduler:
             self._declarer.stop()
             if self._turns:
                 await asyncio.wait([turn.task for turn in self._turns])
+            await self._services.keeper.finish()
             self._log.say("stopped")
         return self._exit_code
 
@@ -78,7 +79,9 @@ class Scheduler:
         with self._running():
             self._start_watching(content, self._update_turns)
             due = Due(job, job.schedule.latest(int(unix_time())))
-            return await self._start(due, extra_run=f"manual-{os.urandom(3).hex()}").task
+            code = await self._start(due, extra_run=f"manual-{os.urandom(3).hex()}").task
+            await self._services.keeper.finish()
+            return code
 
     @contextmanager
     def _running(self) -> Iterator[None]:
@@ -131,6 +134,8 @@ class Scheduler:
             for turn in self._turns:
                 turn.end_wait()
             return
+        if not self._turns:
+            self._services.keeper.give_up()
         if running:
             self._exit_code = BY_SIGNAL + number
             self._log.say(

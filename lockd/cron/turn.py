@@ -13,6 +13,7 @@ from lockd.cron import host
 from lockd.cron.connection import Connection, describe_error
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.job_run import JobRun, describe_exit
+from lockd.cron.keeping import Failure, OutputKeeper
 from lockd.cron.log import Log
 from lockd.cron.spawning import Request, Spawner
 from lockd.cron.timetable import Due
@@ -43,6 +44,7 @@ class Services(NamedTuple):
     log: Log
     suggest: Callable[..., str]
     """Returns the command line for a lockd command, a name and options, with the scheduler's connection options."""
+    keeper: OutputKeeper
 
 
 class _StartFailed(Exception):
@@ -127,9 +129,10 @@ class Turn:
             if lock is None:
                 return NOT_RUN
             if self._extra_run:
-                await self._mention_pause(client)
+                await self._mention_interventions(client)
+            attempt = lock.attempt
             run = await self._hand_over(client, lock)
-        return exit_code(await asyncio.wrap_future(run.ended))
+        return exit_code(await self._follow(run, attempt))
 
     # ---- the wait
 
@@ -171,11 +174,16 @@ class Turn:
             needs_contact=False,
         )
 
-    async def _mention_pause(self, client: AsyncLockdClient) -> None:
+    async def _mention_interventions(self, client: AsyncLockdClient) -> None:
+        """Says if the job is paused, and if one of its runs was cancelled since the last that succeeded."""
         with suppress(LockdError):  # The run goes ahead either way.
             for job in await client._transport.run(runs.jobs_named([self.name])):  # noqa: SLF001 - it is not public
                 if job.paused and job.pause:
                     self._say(f"runs as you asked, although the job is {describe_pause(job.pause)}")
+            records, _ = await client._transport.run(runs.page(name=self.name))  # noqa: SLF001 - it is not public
+            newest = next((record for record in records if record.succeeded or record.cancelled), None)
+            if newest and newest.cancelled:
+                self._say(f"runs as you asked, although {newest.key} was {describe_attempt(newest)}")
 
     async def _explain_timeout(self, client: AsyncLockdClient) -> str:
         holders = []
@@ -233,6 +241,17 @@ class Turn:
         with suppress(LockdError):  # The ticket then expires.
             await client.unlock(ticket)
         raise _StartFailed(problem)
+
+    async def _follow(self, run: JobRun, attempt: int) -> int:
+        """Returns the exit status of a run whose job has started. A failure's output is kept in the background."""
+        job, keeper = self._job, self._services.keeper
+        if not keeper.is_wanted_by(job):
+            return await asyncio.wrap_future(run.ended)
+        secrets = keeper.secrets_of(job)  # A token file can change while the job runs.
+        if status := await asyncio.wrap_future(run.ended):
+            secrets |= keeper.secrets_of(job)
+            keeper.keep(Failure(self.name, self._key, attempt, status, run.last_output), secrets)
+        return status
 
     async def _record_failed_start(self, client: AsyncLockdClient, token: int) -> None:
         """Tells the cluster not to count this attempt. If it still does, this host allows itself another."""

@@ -119,6 +119,15 @@ def test_running_job_gets_its_input_and_signals_and_is_never_blocked_by_its_outp
     assert run.ended.result(TIMEOUT_S) == 0
 
 
+def test_only_the_end_of_the_output_is_remembered(process, monkeypatch):
+    monkeypatch.setattr(job_run, "COLLECTED_MAX", 12)
+    run = process.start()
+    process.output.write(b"first\nsecond\nthird\nlast")
+    process.exit(1)
+    assert run.ended.result(TIMEOUT_S) == 1
+    assert run.last_output == b"d\nthird\nlast"
+
+
 def test_run_that_ends_without_starting_its_job_is_not_logged_as_finished(process):
     run = process.start()
     process.link.sendall(b"skipped today\n")

@@ -17,6 +17,7 @@ import pytest
 
 from lockd.cron.comment import parse_comment
 from lockd.cron.crontab import CrontabJob
+from lockd.cron.keeping import OutputKeeper
 from lockd.cron.timetable import Due
 from lockd.cron.turn import NOT_RUN, Services, Turn
 from lockd_client import AsyncLockdClient, Mode, OutcomeUnknown, Unavailable
@@ -74,7 +75,9 @@ class Host:
         connection: Any = SimpleNamespace(client=lambda: nullcontext(self.client), environment={})
         spawner: Any = self
         log: Any = self
-        services = Services(connection, spawner, log, lambda *words: " ".join(("lockd", *words)))
+        services = Services(
+            connection, spawner, log, lambda *words: " ".join(("lockd", *words)), OutputKeeper(connection, log)
+        )
         return Turn(Due(self.job, self.time), services, **arguments)
 
     def spawn(self, request, files):

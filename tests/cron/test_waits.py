@@ -8,6 +8,7 @@ import pytest
 
 from lockd.cron.comment import parse_comment
 from lockd.cron.crontab import CrontabJob
+from lockd.cron.keeping import OutputKeeper
 from lockd.cron.timetable import Due
 from lockd.cron.turn import NOT_RUN, Services, Turn
 from lockd_client import Unavailable
@@ -30,7 +31,8 @@ def start_turn(client, comment, log):
     job = CrontabJob(name="a", line=1, schedule=schedule, command="true", options=options)
     spawner = Mock(spawn=Mock(side_effect=OSError("no memory")))
     connection = Mock(client=lambda: nullcontext(client), environment={})
-    return Turn(Due(job, schedule.next(int(unix_time()) - 86_400)), Services(connection, spawner, log, str))
+    services = Services(connection, spawner, log, str, OutputKeeper(connection, log))
+    return Turn(Due(job, schedule.next(int(unix_time()) - 86_400)), services)
 
 
 @pytest.mark.parametrize(("can_ask", "reason"), [(True, "ada has held its lock"), (False, "its lock has ended")])

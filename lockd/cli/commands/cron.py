@@ -42,22 +42,30 @@ CATCH_UP_S = 15 * 60.0
     help="After a start, a pause or a jump of the clock, still run a job if its latest time is at most this old. "
     "Default: 15m.",
 )
+@click.option(
+    "--keep-output",
+    is_flag=True,
+    help="Keep the last 4 KiB of the output of each job's latest failure in the cluster, for `lockd explain`. "
+    "Passwords and secret variables are masked, but anyone who may take the job's lock can read the rest.",
+)
 @cluster_options_without_timeout
-def cron_command(file: Path, check: bool, job_name: str | None, catch_up: float, cluster: Cluster) -> None:
+def cron_command(
+    file: Path, check: bool, job_name: str | None, catch_up: float, keep_output: bool, cluster: Cluster
+) -> None:
     """Run the crontab FILE in the foreground. Start this on any number of hosts: for each scheduled time, one of them
     runs the whole line under its lock, and another takes over if that host dies. As in cron, a job that fails is not
     repeated, unless it has --attempts.
 
     FILE is an ordinary crontab, without a user column. A comment above each job gives its name, which is its lock. The
     name can be followed by options of `lockd run`, such as --time-limit, --attempts and --ttl. With --overlap, the job
-    starts even if its previous run is still going.
+    starts even if its previous run is still going. --keep-output can also follow a name, for that job alone.
 
     \b
       # lockd: cron/backup --time-limit 2h
-      0 4 * * *  pg_dump shop > shop.sql && gzip -f shop.sql
+      0 4 * * *  pg_dump shop > shop.sql && rclone move shop.sql vault:backups
 
     The cluster lists a job as soon as it is loaded, and reports it as overdue if its first time passes without a
-    success.
+    success. If the cluster loses the job or gets another schedule for it, this command corrects that within a minute.
 
     Each start, each result and the jobs' output go to stdout. Changes to FILE take effect by themselves, unless it has
     errors. SIGTERM, SIGQUIT or Ctrl-C lets running jobs finish, a second one stops them, and a third kills them. If
@@ -83,7 +91,7 @@ def cron_command(file: Path, check: bool, job_name: str | None, catch_up: float,
     job = None if job_name is None else _find_job(file, crontab, job_name)
     import asyncio
 
-    scheduler = _create_scheduler(file, cluster, catch_up, forks_runs=job is None)
+    scheduler = _create_scheduler(file, cluster, catch_up, forks_runs=job is None, keeps_output=keep_output)
     raise SystemExit(asyncio.run(scheduler.run_now(content, job) if job else scheduler.run(content, crontab)))
 
 
@@ -94,10 +102,13 @@ def _find_job(file: Path, crontab: Crontab, name: str) -> CrontabJob:
     return jobs[name]
 
 
-def _create_scheduler(file: Path, cluster: Cluster, catch_up: float, *, forks_runs: bool) -> Scheduler:
+def _create_scheduler(
+    file: Path, cluster: Cluster, catch_up: float, *, forks_runs: bool, keeps_output: bool
+) -> Scheduler:
     import_quickly("lockd.cron.scheduler")
     from lockd.cron import init
     from lockd.cron.connection import Connection
+    from lockd.cron.keeping import OutputKeeper
     from lockd.cron.log import Log
     from lockd.cron.scheduler import SIGNALS, Scheduler
     from lockd.cron.spawning import Spawner
@@ -119,7 +130,9 @@ def _create_scheduler(file: Path, cluster: Cluster, catch_up: float, *, forks_ru
     connection = Connection(read_options)
     import_quickly("lockd.cli.commands.run")
     spawner = Spawner(click.get_current_context().find_root().command if forks_runs else None)
-    return Scheduler(file, Services(connection, spawner, Log(), command_line), catch_up)
+    log = Log()
+    keeper = OutputKeeper(connection, log, for_all_jobs=keeps_output)
+    return Scheduler(file, Services(connection, spawner, log, command_line, keeper), catch_up)
 
 
 def _report(file: Path, crontab: Crontab) -> None:
