@@ -1,7 +1,8 @@
 """Measures how fast `lockd cron` starts many jobs that are due together, and how much memory it needs for them.
 
 Each round starts the jobs once through a scheduler, and once as separate `lockd run` commands. The scheduler's clock is
-faked, so that no round waits for a full minute. It needs Linux.
+faked, so that no round waits for a full minute. The second part measures what the checks of idle schedulers cost the
+leader. It needs Linux.
 """
 
 import re
@@ -28,6 +29,8 @@ SCHEDULE, DUE = "0 4 * * *", unix("2024-01-01T04:00")
 WORK = "echo >> starts; exec sleep 600"
 FEW_JOBS = 10
 START_TIMEOUT_S = 300
+SCHEDULERS = 3
+LEAP_DAY = "0 4 29 2 *"
 
 
 def memory(scheduler: Scheduler) -> float:
@@ -39,12 +42,12 @@ def memory(scheduler: Scheduler) -> float:
     return total / 1024
 
 
-def cpu_time() -> float:
-    """Returns the seconds of CPU time that the living descendants of this process have used, including the nodes."""
+def cpu_time(*pids: int) -> float:
+    """Returns the seconds of CPU time that some processes have used, by default all descendants including the nodes."""
     nanoseconds = 0
-    for process in psutil.Process().children(recursive=True):
+    for pid in pids or [process.pid for process in psutil.Process().children(recursive=True)]:
         with suppress(OSError):
-            for file in Path(f"/proc/{process.pid}/task").glob("*/schedstat"):
+            for file in Path(f"/proc/{pid}/task").glob("*/schedstat"):
                 nanoseconds += int(file.read_text().split()[0])
     return nanoseconds / 1e9
 
@@ -137,9 +140,65 @@ def measure(folder: Path, cluster: Cluster, count: int, rounds: int, under: Sequ
     return {title: [row[title] for row in rows] for title in rows[0]}
 
 
+class Idle(NamedTuple):
+    """Contains the percentages of a core that the leader and a scheduler use, and the log entries in a minute."""
+
+    leader: float
+    scheduler: float
+    entries: float
+
+
+def observe(cluster: Cluster, seconds: float, schedulers: Sequence[Scheduler] = ()) -> Idle:
+    leader = cluster.wait_for_leader()
+    pids = [cluster.nodes[leader].pid, *(each.process.pid for each in schedulers)]
+    first = cluster.statuses()[leader]
+    before = [cpu_time(pid) for pid in pids]
+    time.sleep(seconds)
+    shares = [100 * (cpu_time(pid) - used) / seconds for pid, used in zip(pids, before, strict=True)]
+    last = cluster.statuses()[leader]
+    assert last.term == first.term, "the leader has changed"
+    return Idle(shares[0], max(shares[1:], default=0), 60 * (last.last_log_index - first.last_log_index) / seconds)
+
+
+def measure_checks(folder: Path, cluster: Cluster, count: int, rounds: int, seconds: float) -> dict[str, list[float]]:
+    """Compares a leader whose jobs have all run once, with and without schedulers that check them on a real clock."""
+    names = [f"idle/{number}" for number in range(count)]
+    (folder / "crontab").write_text("".join(f"# lockd: {name}\n{LEAP_DAY} true\n" for name in names))
+    with cluster.client() as client:
+        for name in names:
+            client.run_once(name, cron=LEAP_DAY)(lambda: None)()
+    rows = []
+    for number in range(rounds):
+        without = observe(cluster, seconds)
+        with ExitStack() as stack:
+            schedulers = []
+            for index, environment in enumerate(cluster.client_environments(SCHEDULERS)):
+                schedulers.append(Scheduler(folder / "crontab", folder / f"idle{number}-{index}", environment, None))
+                stack.callback(schedulers[-1].kill_all)
+                schedulers[-1].wait_for("lockd cron: connected")
+            checked = observe(cluster, seconds, schedulers)
+            assert not [line for each in schedulers for line in each.lines if "warning" in line]
+        rows.append(
+            {
+                "leader without schedulers (% of a core)": without.leader,
+                f"added by {SCHEDULERS} schedulers with {count} unchanged jobs (% of a core)": (
+                    checked.leader - without.leader
+                ),
+                "each of those schedulers (% of a core)": checked.scheduler,
+                "log entries in a minute without them": without.entries,
+                "log entries in a minute with them": checked.entries,
+                "snapshots so far": sum(len(node.log_events("snapshot created")) for node in cluster.nodes.values()),
+            }
+        )
+    return {title: [row[title] for row in rows] for title in rows[0]}
+
+
 def main() -> int:
     parser = harness.parser(__doc__)
+    parser.add_argument("--part", choices=("starts", "checks"), help="run only this part")
     parser.add_argument("--jobs", type=harness.count, default=50)
+    parser.add_argument("--idle-jobs", type=harness.count, default=1000, help="the jobs that the schedulers check")
+    parser.add_argument("--seconds", type=harness.seconds, default=60, help="how long to watch the leader each time")
     parser.add_argument("--rounds", type=harness.count, default=3)
     parser.add_argument(
         "--under",
@@ -149,8 +208,14 @@ def main() -> int:
         help=f"start the scheduler with {FEW_JOBS} jobs under this, such as 'systemd-run --scope -p MemoryMax=256M'",
     )
     options = parser.parse_args()
-    with harness.workspace(options.folder) as folder, running(folder / "cluster") as cluster:
-        figures = measure(folder, cluster, options.jobs, options.rounds, options.under)
+    figures: dict[str, list[float]] = {}
+    with harness.workspace(options.folder) as folder:
+        if options.part != "checks":
+            with running(folder / "starts") as cluster:
+                figures |= measure(folder, cluster, options.jobs, options.rounds, options.under)
+        if options.part != "starts":
+            with running(folder / "checks") as cluster:
+                figures |= measure_checks(folder, cluster, options.idle_jobs, options.rounds, options.seconds)
     sys.stdout.write("| | median (range) |\n| --- | ---: |\n")
     for title, values in figures.items():
         sys.stdout.write(f"| {title} | {statistics.median(values):.3g} ({min(values):.3g} to {max(values):.3g}) |\n")

@@ -179,7 +179,9 @@ def test_startup_benchmark_compares_lockd_run_with_a_baseline():
 
 @pytest.mark.long_bench
 def test_crontab_benchmark_prints_its_table():
-    assert len(rows(printed("crontab", "--jobs", "2", "--rounds", "1"))) > 2
+    table = printed("crontab", "--jobs", "2", "--rounds", "1", "--idle-jobs", "2", "--seconds", "0.1")
+    assert len(rows(table)) > 2
+    assert "| snapshots so far | 0 " in table
 
 
 @pytest.mark.long_bench
