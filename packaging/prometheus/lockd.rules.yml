@@ -304,8 +304,9 @@ groups:
           description: >-
             Its command failed, an admin cancelled it, its holder died or lost the lock, or a backup from during the
             run was restored.
-            Use lockd runs list NAME to see where and when.
-            The alert ends with the job's next success, or with lockd runs forget NAME --job.
+            Use lockd explain NAME to see where and why.
+            The alert ends with the job's next success. If no scheduler has the job any more, remove it with
+            lockd runs forget NAME --job.
 
       - alert: LockdPeriodicJobOverdue
         # The cluster clock stands still on a node that is cut off, which would hide the delay.

@@ -136,12 +136,12 @@ def cron_jobs(*crontabs: str) -> list[tuple[str, str, dict[str, str]]]:
 def test_example_crontab_makes_one_backup_on_two_hosts_without_output(hosts: Hosts, lockd_client: LockdClient) -> None:
     ((_, command, environment),) = cron_jobs(SYSTEM_CRONTAB)
     hosts.program("pg_dump", WORK + "echo rows\n")
-    hosts.program("gzip")
+    hosts.program("rclone")
     with hosts.starts(command, **environment) as first, hosts.starts(command, **environment) as second:
         waits(lockd_client, "cron/backup", 1)
         hosts.finish()
         assert (first.end(), second.end()) == ((0, "", ""), (0, "", ""))
-    assert hosts.log() == ["begins pg_dump shop", "ends", "begins gzip -f shop.sql", "ends"]
+    assert hosts.log() == ["begins pg_dump shop", "ends", "begins rclone move shop.sql vault:backups", "ends"]
     assert (hosts.root / "shop.sql").read_text() == "rows\n"
 
 

@@ -36,7 +36,7 @@ def test_example_crontab_runs_its_whole_line_on_one_of_two_hosts(hosts, lockd_se
     programs = hosts.home / "bin"
     programs.mkdir()
     (programs / "pg_dump").write_text(f"#!/bin/sh\necho dumping >&2; {UNTIL_GO}; echo rows\n")
-    (programs / "gzip").write_text('#!/bin/sh\ncat "$2" >> packed\n')
+    (programs / "rclone").write_text('#!/bin/sh\ncat "$2" >> uploaded\n')
     for each in programs.iterdir():
         each.chmod(0o755)
     hosts.environment["PATH"] = f"{programs}:{os.environ['PATH']}"
@@ -50,7 +50,7 @@ def test_example_crontab_runs_its_whole_line_on_one_of_two_hosts(hosts, lockd_se
     assert ran[:3] == [f"cron/backup: {KEY} is due", f"cron/backup: started {KEY}", "cron/backup | dumping"]
     assert ran[3].startswith(f"cron/backup: finished {KEY} in ")
     assert skipped[1].startswith(f"cron/backup: skipped {KEY}: attempt 1 by ")
-    assert (hosts.read("shop.sql"), hosts.read("packed")) == ("rows\n", "rows\n")
+    assert (hosts.read("shop.sql"), hosts.read("uploaded")) == ("rows\n", "rows\n")
     assert [each.stop() for each in both] == [0, 0]
 
 

@@ -53,6 +53,7 @@ PROGRAMS = {
         f'[ "$LOGNAME" != {FAILING_USER} ] || {{ echo disk full >&2; exit 1; }}\n'
         'sleep 2; echo rows; echo "$LOCKD_NAME $LOCKD_RUN_KEY" >>/tmp/runs'
     ),
+    "usr/local/bin/rclone": 'rm "$2"',
     "usr/sbin/sendmail": 'cat >>"/tmp/mail-$(id -un)"',
 }
 
