@@ -290,6 +290,8 @@ def forget_command(
 
     This starts nothing. To run a job of `lockd cron` again, use `lockd cron FILE --run NAME` instead.
 
+    Before you use --job, remove the job from the crontab on all hosts. A running `lockd cron` puts it back otherwise.
+
     It requires the identity that ran the work, or the admin role. Only an admin can forget a cancelled run, and the
     history says who did. If there is no such record, or the work is running, the exit code is 1.
 

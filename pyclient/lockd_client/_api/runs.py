@@ -412,7 +412,8 @@ class _Runs:
     def forget_job(self, name: str) -> bool:
         """Stop reporting a retired scheduled job as overdue, and return whether there was one. Its records remain.
 
-        The permissions and errors are those of `forget_run()`. A paused job must be resumed first.
+        The permissions and errors are those of `forget_run()`. A paused job must be resumed first. A running
+        `lockd cron` that still has the job puts it back within a minute.
 
         Args:
             name: The name of the lock.
