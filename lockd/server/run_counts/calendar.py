@@ -8,7 +8,7 @@ from datetime import UTC
 from functools import lru_cache
 from typing import NamedTuple
 
-from lockd.server.run_counts.tally import DAY_MS
+from lockd.server.run_counts.tally import DAY_MS, Tally
 from lockd_client._schedules.cron import CronSchedule, checked_cron, split_label
 from lockd_client._schedules.periods import checked_zone
 from lockd_client.errors import InvalidArgument
@@ -47,10 +47,12 @@ _cache = _Cache()
 
 
 class Calendar:
-    """Answers questions about schedules, and adds up the work that this has taken."""
+    """Answers the questions of one page about schedules, and adds up the work that this has taken."""
 
     def __init__(self) -> None:
         self.work = 0
+        self.gaps: dict[tuple[object, ...], Tally] = {}
+        """The gaps that have been counted. An outage leaves the same one in all jobs that share a schedule."""
 
     def cron(self, label: str) -> Cron | None:
         """Returns the schedule with this label, or None if that is no cron expression."""

@@ -4,10 +4,8 @@ A run that has a record counts if it has ended since that moment, or is still go
 was due since then, and if the records are known to be complete for that time.
 """
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
-from itertools import islice, takewhile
-from operator import attrgetter
+from itertools import islice
 from typing import NamedTuple
 
 from lockd.machine.state import State
@@ -73,14 +71,9 @@ class RunCounter:
         return self._work + self._calendar.work >= PAGE_WORK_MAX
 
     def count(self, job: Job) -> RunCounts:
-        name = job.name
-        newest_first = takewhile(lambda run: run.name == name, self._state.run_index.listed_from(name))
-        listed = list(islice(newest_first, RUNS_MAX))
-        records = [run for run in listed if run.schedule or run.period_ms]
-        self._work += JOB_WORK + len(listed)
-        keep_ms = min(map(attrgetter("keep_ms"), [job.last, *records]))
-
-        reach = self._reach(job, records, keep_ms, listed[-1] if len(listed) == RUNS_MAX else None)
+        records, last_examined = self._records_of(job)
+        keep_ms = min([run.keep_ms for run in (job.last, *records)])
+        reach = self._reach(job, records, keep_ms, last_examined)
         since, why = reach if reach.moment > self._requested else (self._requested, "")
         runs, change = self._with_present_schedule(job, records)
         complete_from = max(reach.moment, change.moment)
@@ -99,21 +92,35 @@ class RunCounter:
             CronGaps(job.schedule, complete_from, tally, self._calendar).count(runs, job.due_unix_ms)
 
         recent = [run for run in records if run.ended_unix_ms >= since or not run.ended_unix_ms]
-        others = Counter(run_state(run) for run in recent if not run.succeeded)
+        others = [run_state(run) for run in recent if not run.succeeded]
+        skipped, running = others.count(RunState.SKIPPED), others.count(RunState.RUNNING)
         return RunCounts(
-            succeeded=len(recent) - others.total(),
-            failed=others[RunState.FAILED] + others[RunState.STOPPING] + others[RunState.CANCELLED],
-            skipped=others[RunState.SKIPPED] + tally.skipped,
+            succeeded=len(recent) - len(others),
+            failed=len(others) - skipped - running,
+            skipped=skipped + tally.skipped,
             missed=tally.missed,
-            running=others[RunState.RUNNING],
+            running=running,
             since_unix_ms=since,
             may_have_missed_more=may_have_missed_more or bool(tally.doubt),
             note=" ".join(filter(None, (why, change.why if may_have_missed_more else "", tally.doubt))),
         )
 
+    def _records_of(self, job: Job) -> tuple[list[Run], Run | None]:
+        """Returns a job's records in the requested time and the one before those, and the last if there are too many.
+
+        They are in the order in which the runs first began, so an old one that overlaps others can have ended recently.
+        """
+        listed = self._state.run_index.named(job.name, RUNS_MAX)
+        self._work += JOB_WORK + len(listed)
+        records = [run for run in listed if run.schedule or run.period_ms]
+        size, requested = len(records), self._requested
+        while size and 0 < records[size - 1].ended_unix_ms < requested:
+            size -= 1
+        return records[: size + 1], listed[-1] if len(listed) == RUNS_MAX else None
+
     def _reach(self, job: Job, records: Sequence[Run], keep_ms: int, last_examined: Run | None) -> _Limit:
         """Returns how far back a job's runs can be counted."""
-        oldest = min(map(attrgetter("began_unix_ms"), records), default=self._now)
+        oldest = min([run.began_unix_ms for run in records], default=self._now)
         limits = [_Limit(min(job.since_unix_ms, oldest), NEW)]
         if job.has_run:
             # Older records may have been kept for less time than the present ones, though hardly less than the default.
@@ -131,7 +138,7 @@ class RunCounter:
 
     def _with_present_schedule(self, job: Job, records: Sequence[Run]) -> tuple[list[Run], _Limit]:
         """Returns all known runs with the job's present schedule, and the moment from which none of those is lost."""
-        known = [*records, *(run for run in (job.last, job.success, job.failure) if run and run.attempts)]
+        known = [*records, job.last] if job.has_run else records
         schedule, period_ms = job.schedule, job.period_ms
         runs = [run for run in known if run.schedule == schedule and run.period_ms == period_ms]
         change = _Limit(max(job.recorded_since_unix_ms, job.since_unix_ms), INCOMPLETE)

@@ -34,6 +34,8 @@ PROMPT_MS = 30_000
 EXTRA_RUN = "/manual-"
 """The key of a run of `lockd cron --run` contains this. Such a run does not stand for its scheduled time."""
 
+GAP_WORK = 20
+
 _OFFSETS = range(OFFSET_MIN_MS, OFFSET_MAX_MS + 1, OFFSET_STEP_MS)
 _YEAR_9000_MS = 221_845_392_000_000
 
@@ -59,17 +61,33 @@ class CronGaps:
             self._tally.doubt = UNKNOWN_SCHEDULE
         elif scheduled:
             first, last = scheduled[0], scheduled[-1]
-            if min(first.next_due_unix_ms, first.began_unix_ms + PROMPT_MS) > start:
+            if min(first.next_due_unix_ms, first.began_unix_ms) > start:
                 self._count_before(first)
             for earlier, later in pairwise(scheduled):
-                due = earlier.next_due_unix_ms
-                if later.began_unix_ms >= due + PROMPT_MS and later.next_due_unix_ms > max(due, start):
-                    self._count_between(earlier, later)
-            self._count_from(last.next_due_unix_ms, last)
+                due, began = earlier.next_due_unix_ms, later.began_unix_ms
+                if began >= due + PROMPT_MS and began > start and later.next_due_unix_ms > max(due, start):
+                    self._count_gap(due, earlier, later)
+            self._count_gap(last.next_due_unix_ms, last, None)
         elif runs:
             self._count_all(runs[0])
         else:
-            self._count_from(next_due, None)
+            self._count_gap(next_due, None, None)
+
+    def _count_gap(self, due: int, earlier: Run | None, later: Run | None) -> None:
+        """Counts the times from the moment `due`, which an earlier run or the job gives, up to any later run."""
+        if due >= self._span.stop:
+            return
+        ends = earlier and earlier.key, later and (later.key, later.next_due_unix_ms)
+        key = self._label, self._span, self._tally.pause, due, ends
+        if (part := self._calendar.gaps.get(key)) is None:
+            part = self._calendar.gaps[key] = Tally(span=self._span, pause=self._tally.pause)
+            gaps = CronGaps(self._label, self._complete_from, part, self._calendar)
+            self._calendar.work += GAP_WORK
+            if earlier and later:
+                gaps._count_between(earlier, later)
+            else:
+                gaps._count_from(due, earlier)
+        self._tally.include(part)
 
     def _count_before(self, run: Run) -> None:
         if (cron := self._cron()) is None:
@@ -94,7 +112,7 @@ class CronGaps:
 
     def _count_between(self, earlier: Run, later: Run) -> None:
         due = earlier.next_due_unix_ms
-        if due >= self._span.stop or (cron := self._cron()) is None:
+        if (cron := self._cron()) is None:
             return
         if cron.zoned:
             self._add_zoned(cron, due, later)
@@ -135,8 +153,6 @@ class CronGaps:
     def _count_from(self, due: int, run: Run | None) -> None:
         """Counts the times from the moment `due` on. `run` is the one that has given that moment."""
         tally, stop = self._tally, self._span.stop
-        if due >= stop:
-            return
         if (cron := self._cron()) is None:
             tally.add(tally.split([due]))
         elif cron.zoned:

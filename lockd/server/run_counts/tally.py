@@ -4,6 +4,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import lru_cache
 
 MINUTE_MS, HOUR_MS, DAY_MS = 60_000, 3_600_000, 86_400_000
 OFFSET_MIN_MS, OFFSET_MAX_MS = -12 * HOUR_MS, 14 * HOUR_MS
@@ -41,7 +42,13 @@ class Tally:
         if len(set(possible)) > 1:
             self.doubt = UNKNOWN_ZONE
 
+    def include(self, other: Tally) -> None:
+        self.missed += other.missed
+        self.skipped += other.skipped
+        self.doubt = other.doubt or self.doubt
 
+
+@lru_cache(maxsize=4096)  # Jobs that are due together have the same keys.
 def time_in(key: str) -> int | None:
     """Returns the local time with which the key of a scheduled run begins. A caller of the API may use other keys."""
     try:

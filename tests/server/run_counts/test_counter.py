@@ -1,5 +1,6 @@
 """Tests which runs are counted, and what the counts say where the records do not tell."""
 
+from itertools import takewhile
 from unittest.mock import patch
 
 import pytest
@@ -227,8 +228,8 @@ def test_seconds_of_a_long_gap_are_counted_without_visiting_them():
         ("run-1", 0, c.Schedule("when the moon is full", 1000, 1000 * (T0 + 1))),
         ("run-1", 0, c.Schedule("@hourly", 1000)),
         ("2026-06-10T00:00", 0, c.Schedule("0 0 30 2 *", 1000, 1000 * (T0 + 1))),
-        ("9999-12-31T23:59", 0, c.Schedule("@daily ../../etc/passwd", 1000, 1000 * (T0 + 1))),
-        ("0001-01-01", 0, c.Schedule("@daily Europe", 1000, 1000 * (T0 + 1))),
+        ("9999-12-31T23:59", 0, c.Schedule("0 9-17 * * * Mars/Olympus", 1000, 1000 * (T0 + 1))),
+        ("0001-01-01", 0, c.Schedule("0 9-17 * * * Europe", 1000, 1000 * (T0 + 1))),
         ("run-1", 1500, None),
     ],
 )
@@ -268,3 +269,21 @@ def test_schedule_of_a_punctual_job_is_not_parsed():
     night = hourly().run_at(*hours(0, 1, 2))
     with patch.object(calendar, "_parse", side_effect=AssertionError):
         assert figures(night.counts(90 * MINUTE)) == "2 succeeded"
+
+
+@pytest.mark.parametrize("since", [12 * HOUR, DAY])
+@pytest.mark.parametrize("cron", ["0 */3 * * *", "0,30 9-17 * * *"])
+def test_failure_from_before_a_change_of_the_clocks_casts_no_doubt_on_later_days(cron, since):
+    night = Night(SPRING - DAY, BERLIN).use(cron=cron).declare()
+    moments = takewhile(lambda moment: moment < SPRING + 3 * DAY, night.schedule.moments_after(SPRING - DAY))
+    night.at(next(moments)).run(succeeds=False).run_at(*moments)
+    counts = night.at(night.now + 10 * MINUTE).counts(since)
+    assert (counts.missed, counts.note) == (0, "")
+
+
+def test_jobs_with_the_same_gap_have_their_own_pauses():
+    night = hourly().run_at(T0)
+    night.name = "paused"
+    night.run().pause(2.5 * HOUR).at(T0 + 5.5 * HOUR).apply()
+    counter = RunCounter(night.state, 1000 * (T0 + 5 * HOUR + 30 * MINUTE), 1000 * 5 * HOUR)
+    assert [figures(counter.count(job)) for job in night.state.jobs.values()] == ["5 missed", "2 skipped, 3 missed"]
