@@ -24,7 +24,7 @@ from lockd_client._schedules.run_spec import ALLOWANCE_MAX_S, KEEP_MAX_S, shorte
 from lockd_client.clock import unix_time
 
 CHECK_EVERY_S = 30.0
-"""The cluster excuses a withdrawn schedule's run for twice this long."""
+"""Two checks fit into the minute within which the manual promises a correction."""
 
 
 class Declarer:

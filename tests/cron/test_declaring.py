@@ -10,7 +10,6 @@ import pytest
 from lockd.cron import declaring
 from lockd.cron.crontab import parse
 from lockd.cron.timetable import Timetable
-from lockd.machine.constants import WITHDRAWAL_MS
 from lockd_client import AsyncLockdClient, Unavailable
 from lockd_client._rpc import runs
 from lockd_client.clock import unix_time
@@ -112,10 +111,6 @@ def test_running_scheduler_puts_back_a_job_that_was_removed_and_the_schedule_of_
     hosts.reach("2024-01-01T03:01:00")
     scheduler.wait_for("lockd cron: warning: for a, the cluster had the schedule '0 5 * * *' instead of '0 4 * * *'")
     assert listed() == ["0 4 * * *"]
-
-
-def test_two_checks_fit_into_the_time_for_which_the_cluster_excuses_a_withdrawn_schedule():
-    assert 2 * 1000 * declaring.CHECK_EVERY_S <= WITHDRAWAL_MS
 
 
 @pytest.mark.parametrize("schedule", [YEARLY, "0 9,10 1 1 *", "0 0 1 1 " + ",".join(["*"] * 124)])

@@ -33,11 +33,10 @@ class ModelDeclarations(ModelRuns):
         due = t.Due(self.now + declared.due_in_ms, declared.due_unix_ms, allowance_ms)
         nothing = t.Run(name=declared.name, key="", identity=caller)
         job = self.jobs.get(declared.name) or t.Job(last=nothing, since_unix_ms=self.wall_ms, expected=due)
-        grace_ms = 0
         if declared.schedule != (job.declared or job.last.schedule):
             if self.is_v15 and declared.name in self.jobs:
                 self.lose_records(declared.name, self.wall_ms)
-                job, grace_ms = self.jobs[declared.name], 60_000 if job.next == job.expected else 0
+                job = self.jobs[declared.name]
             job = replace(job, declared=declared.schedule, gap_ms=declared.gap_ms)
             if not job.last.attempts:
                 job = replace(job, last=replace(job.last, began_unix_ms=self.wall_ms))
@@ -46,8 +45,7 @@ class ModelDeclarations(ModelRuns):
         else:
             due = t.Due(job.next.clock_ms, due.unix_ms, allowance_ms)
         expected = self.excused(job, job.expected) if job.expected else t.Due(self.overdue_at(job), job.overdue_unix_ms)
-        is_dropped = expected.clock_ms + grace_ms > self.now
-        self.update_job(replace(job, next=due, expected=due if is_dropped else expected), job.last)
+        self.update_job(replace(job, next=due, expected=due if expected.clock_ms > self.now else expected), job.last)
 
     def KeepOutput(self, ask: c.KeepOutput) -> None:
         job = self.jobs.get(ask.name)

@@ -9,8 +9,8 @@ from lockd.machine import commands as c
 from lockd.machine import jobs
 from lockd.machine import outcomes as o
 from lockd.machine.apply import validation_error
-from lockd.machine.constants import DAY_MS, DECLARATIONS_MAX, JOB_KEEP_MS, WITHDRAWAL_MS
-from lockd.machine.versions import FIRST_RUNS, WITHDRAWN_SCHEDULES
+from lockd.machine.constants import DAY_MS, DECLARATIONS_MAX, JOB_KEEP_MS
+from lockd.machine.versions import FIRST_RUNS
 from tests.machine.driver import Machine, call, free_key, lock, request, unlock
 
 HOUR_MS = 3_600_000
@@ -183,27 +183,4 @@ def test_run_overrules_a_declaration_that_expected_it_later(edits):
 def test_first_run_keeps_its_declared_allowance_if_the_next_run_has_a_shorter_one():
     m = declared()
     m.run(lock("a", once=c.Once("mon", 3 * DAY_MS), schedule=c.Schedule("@daily", DAY_MS, 88, 5)), at=HOUR_MS)
-    assert overdue_at(m) == 13 * HOUR_MS
-
-
-@pytest.mark.parametrize(
-    ("version", "late_ms", "is_expected"),
-    [
-        (WITHDRAWN_SCHEDULES, WITHDRAWAL_MS - 1, False),
-        (WITHDRAWN_SCHEDULES, WITHDRAWAL_MS, True),
-        (WITHDRAWN_SCHEDULES - 1, 0, True),
-    ],
-)
-def test_run_of_a_replaced_schedule_stays_expected_unless_it_has_only_just_become_due(version, late_ms, is_expected):
-    m = Machine(version=version)
-    m.run(declare(DAILY))
-    m.run(declare(MONTHLY), at=HOUR_MS + late_ms)
-    assert (overdue_at(m) == 13 * HOUR_MS) is is_expected
-
-
-def test_run_that_has_just_failed_stays_expected_under_a_new_schedule():
-    m = declared()
-    m.entry(at=HOUR_MS)
-    m.run(unlock(m.hold("a", **daily())))
-    m.run(declare(MONTHLY), at=HOUR_MS + 1)
     assert overdue_at(m) == 13 * HOUR_MS

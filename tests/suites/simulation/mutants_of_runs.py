@@ -211,13 +211,6 @@ def output_outlives_the_next_failure() -> Off:
 
 
 @contextlib.contextmanager
-def a_withdrawn_schedule_stays_expected() -> Off:
-    """A run that a withdrawn scheduler has declared makes the job overdue."""
-    with patch.object(jobs, "WITHDRAWN_SCHEDULES", VERSION + 1):
-        yield
-
-
-@contextlib.contextmanager
 def forgotten_runs_count_as_missed() -> Off:
     """A job does not know that one of its records was forgotten."""
     with patch.object(jobs, "note_lost_records", lambda _state, _name, _unix_ms: None):
@@ -242,7 +235,6 @@ RUNS = {
     "anyone-undoes-cancel": (anyone_undoes_a_cancellation, 3),
     "cancel-undone-silently": (a_cancellation_is_undone_silently, 3),
     "output-outlives-failure": (output_outlives_the_next_failure, 3),
-    "withdrawn-schedule-stays": (a_withdrawn_schedule_stays_expected, 3),
     "forgotten-runs-missed": (forgotten_runs_count_as_missed, 3),
 }
 """These mutants are merged into MUTANTS in mutants.py."""

@@ -36,7 +36,6 @@ FIRST_SEEDS = {
     "anyone-undoes-cancel": 4,
     "cancel-undone-silently": 1,
     "output-outlives-failure": 1,
-    "withdrawn-schedule-stays": 9,
     "forgotten-runs-missed": 6,
     "stop-ends-early": 1,
     "stopping-hold-renewed": 1,
