@@ -7,7 +7,7 @@ BENCHMARKS = {
     "one-lock": "The latency of one lock, beside that of gRPC and of the disk.",
     "compare": "Throughput and failover beside etcd, ZooKeeper and Redis. Rewrites the manual. About 16 minutes.",
     "deployments": "Latency beside etcd, with simulated networks and disks. Rewrites the manual. About 5 minutes.",
-    "lists": "Lists of 100,000 locks beside etcd, and the other lists. Rewrites the manual. About 5 minutes.",
+    "lists": "Lists of 100,000 locks beside etcd, and the other lists. Rewrites the manual. About 6 minutes.",
     "regressions": "Throughput and failover beside an earlier commit. About 5 minutes.",
     "failovers": "Four kinds of failover, and expiring 100,000 leases, beside an earlier commit. About 15 minutes.",
     "busy-threads": "What the renewal process costs programs that take locks or compute. About 5 minutes.",

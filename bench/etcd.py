@@ -211,10 +211,11 @@ class EtcdClient:
 
     async def hold_with_own_leases(self, names: list[str]) -> None:
         """Writes a key for each name, attached to a new lease."""
-        leases = await asyncio.gather(*[self._grant(M["GrantRequest"](ttl=LEASE_S)) for _ in names])
-        puts = [{"put": {"key": name.encode(), "lease": lease.id}} for name, lease in zip(names, leases, strict=True)]
-        for batch in batched(puts, TXN_KEYS_MAX, strict=False):
-            await self._txn(M["TxnRequest"](success=batch))
+        for batch in batched(names, TXN_KEYS_MAX, strict=False):
+            leases = await asyncio.gather(*[self._grant(M["GrantRequest"](ttl=LEASE_S)) for _ in batch])
+            pairs = zip(batch, leases, strict=True)
+            puts = [M["Change"](put=M["PutRequest"](key=name.encode(), lease=lease.id)) for name, lease in pairs]
+            await self._txn(M["TxnRequest"](success=puts))
 
     async def count(self, prefix: str, page: int) -> int:
         """Lists all keys with this prefix, page by page, and returns their number."""

@@ -241,8 +241,7 @@ def of_locks(sides: Sequence[Side], shape: Shape, ways: Sequence[str] = OF_LOCKS
 async def fill_etcd(endpoint: str, shape: Shape) -> None:
     client = EtcdClient(endpoint)
     await client.open()
-    for numbers in batched(range(shape.holds), PAGE, strict=False):
-        await client.hold_with_own_leases([shape.name(number) for number in numbers])
+    await client.hold_with_own_leases([shape.name(number) for number in range(shape.holds)])
     await client.close()
 
 
