@@ -13,7 +13,7 @@ from tests.support.night import CULPRIT, CULPRIT_LOCK, DELAYED
 
 pytestmark = [pytest.mark.long("browses many pages"), pytest.mark.usefixtures("night")]
 
-FIRST_PAGE_BYTES_MAX = 200_000
+FIRST_PAGE_BYTES_MAX = 110_000
 
 
 def test_console_can_acquire_find_and_release_a_lock(page: Page, client: LockdClient) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import jinja2
+from starlette.middleware.gzip import GZipMiddleware
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.routing import BaseRoute, Mount, Route
@@ -70,7 +71,7 @@ def routes(console: Console) -> list[BaseRoute]:
     return [
         *(Route(path, page) for path in pages),
         Route(HOME.rstrip("/"), landing),
-        Mount(f"{HOME}files", _Files([folder / "files" for folder in folders])),
+        Mount(f"{HOME}files", GZipMiddleware(_Files([folder / "files" for folder in folders]))),
     ]
 
 
