@@ -9,7 +9,7 @@ from playwright.sync_api import Browser, Page, expect
 
 from lockd.cli.commands.history import table
 from lockd_client import LockdClient, LockLost
-from tests.gateway.console.browsing import Nodes, enter, fill, looking, lose_response, nodes, press
+from tests.gateway.console.browsing import Nodes, enter, fill, hold_back, looking, lose_response, nodes, press
 from tests.support.tiers import mostly_long
 
 
@@ -45,6 +45,16 @@ def test_sign_in_names_a_character_that_came_with_a_pasted_token(page: Page, clu
         expect(page.get_by_role("dialog")).to_contain_text(cause)
     enter(page, f"\u200b{secret} ")
     expect(page.locator("#who")).to_contain_text("admin")
+
+
+def test_valid_token_is_not_called_invalid_while_a_part_of_the_page_is_loading(page: Page, cluster: Nodes) -> None:
+    page.goto("/ui/")
+    expect(page.get_by_role("dialog")).to_be_visible()
+    send = hold_back(page, "**/v1/report?*")
+    enter(page, cluster.secured.secret("admin"))
+    expect(page.locator("#summary")).to_contain_text("held")
+    assert page.locator("#trouble").is_hidden()
+    send()
 
 
 def test_history_names_the_identity_that_broke_a_lock(page: Page, cluster: Nodes, client: LockdClient) -> None:

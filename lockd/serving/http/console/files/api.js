@@ -12,8 +12,6 @@ export function keepToken(text) {
   else sessionStorage.removeItem(TOKEN);
 }
 
-const bearer = () => (token() ? { Authorization: `Bearer ${token()}` } : {});
-
 /** The error of a failed call. Its status is 0 if there was no response. The title of a `reason` is only generic. */
 export class Problem extends Error {
   constructor(status, reason, title, detail) {
@@ -32,9 +30,9 @@ const TIMEOUT_MS = 15_000;
 const UNDECIDED = ["", "WAITS_ELSEWHERE", "OUTAGE"]; // A job database can become unreachable during its commit.
 
 /** Makes an API call and returns the response, or throws a Problem. `signal` lets the caller abort it. */
-export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS, signal } = {}) {
+export async function ask(verb, path, { query = {}, body, timeoutMs = TIMEOUT_MS, signal, secret = token() } = {}) {
   const fields = new URLSearchParams(Object.entries(query).filter(([, value]) => value !== "" && value !== undefined));
-  const headers = bearer();
+  const headers = secret ? { Authorization: `Bearer ${secret}` } : {};
   if (body) headers["Content-Type"] = "application/json";
   const url = `../v1/${path}${fields.size ? `?${fields}` : ""}`;
   let answer, found;

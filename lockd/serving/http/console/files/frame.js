@@ -47,11 +47,26 @@ const LATE_MS = 3000;
 
 const polls = []; // The latest outcome of everything that the page polls: {problem, loadedAt, lateMs}.
 let statusOnItsWay = null;
+let knowsUser = false; // Whether `node` has the role and the prefixes of the present access token.
 
 /** Loads the status. Callers that ask at the same time share one request. */
-function loadStatus() {
-  statusOnItsWay ??= status().finally(() => (statusOnItsWay = null));
-  return statusOnItsWay.then((seen) => (node = seen));
+async function loadStatus() {
+  const request = (statusOnItsWay ??= status());
+  try {
+    const seen = await request;
+    if (request === statusOnItsWay) [node, knowsUser] = [seen, true];
+  } finally {
+    if (request === statusOnItsWay) statusOnItsWay = null;
+  }
+}
+
+/** Starts to use an access token that the server has accepted. What it said to the previous one no longer applies. */
+function signIn(secret) {
+  keepToken(secret);
+  [statusOnItsWay, knowsUser] = [null, false];
+  for (const each of polls) Object.assign(each, { problem: null, loadedAt: 0 });
+  drawState();
+  dispatchEvent(new Event("lockd:signed"));
 }
 
 /** Polls `load` while the page is visible, and passes each result to `show`. Returns a function that reloads at once.
@@ -73,7 +88,8 @@ export function live(load, show, everyMs = 2000, { ticks = true, asksOthers = fa
     const { signal } = (latest = new AbortController());
     const began = performance.now();
     try {
-      if (!node) await loadStatus();
+      if (!knowsUser) await loadStatus();
+      if (signal.aborted) return;
       const news = await load(signal);
       if (signal.aborted) return;
       [found, state.loadedAt, state.problem] = [news, began, null];
@@ -227,15 +243,8 @@ function askForToken(problem) {
       const what = /[‘-‟]/.test(odd) ? "a curly quote" : "a character that no token has";
       throw refusal(`“Access token” contains ${what} (${codePoint(odd)}). Copy the token alone, as plain text.`);
     }
-    const before = token();
-    keepToken(trimmed(text));
-    try {
-      await ask("GET", "status");
-    } catch (error) {
-      keepToken(before);
-      throw error;
-    }
-    dispatchEvent(new Event("lockd:signed"));
+    await ask("GET", "status", { secret: trimmed(text) });
+    signIn(trimmed(text));
   });
 }
 
