@@ -17,7 +17,7 @@ import click
 from playwright.sync_api import Browser, Page, expect
 
 from tests.docs.pictures import handovers, past
-from tests.docs.pictures.past import CONTENDED, DAY, DELAYED, HOUR, INCIDENT_MS, MINUTE
+from tests.docs.pictures.past import CONTENDED, DAY, DELAYED, FAILED_JOB, HOUR, INCIDENT_MS, MINUTE
 from tests.gateway.console.browsing import Nodes, browser, enter, looking
 from tests.support.cluster import ROOT
 
@@ -71,6 +71,10 @@ def take_console(page: Page, midnight_ms: int, folder: Path) -> None:
     page.goto("/ui/jobs")
     expect(page.locator("#summary .bad")).to_have_text(["1 overdue", "1 failed"])
     save(page, folder / "console-jobs.png", "#table")
+
+    page.get_by_role("link", name=FAILED_JOB).click()
+    expect(page.get_by_role("region", name="Output")).to_contain_text("KeyError")
+    save(page, folder / "console-failure.png", "#job")
 
     page.goto("/ui/lock?name=gpu")
     expect(page.locator("#holders")).to_contain_text("asked to release")

@@ -50,16 +50,11 @@ def test_overview_search_finds_jobs_that_hold_no_lock_and_lists_failed_ones_firs
     expect(page.locator("#rows tr")).to_have_count(17)
 
 
-def test_overview_search_stops_early_in_a_long_list_of_jobs_and_says_so(page):
-    def endless(route):
-        healthy = route.fetch().json()["jobs"][0]
-        route.fulfill(json={"jobs": [healthy | {"name": f"cron/a{number}"} for number in range(250)], "next": "more"})
-
-    page.route("**/v1/periodic-jobs?*", endless)
-    page.goto("/ui/?prefix=cron/")
-    expect(page.locator("#jobs-more")).to_have_text("See more of over 250 jobs")
-    expect(page.locator("#jobs-rows a").first).to_have_text("cron/z0")
-    page.unroute_all(behavior="ignoreErrors")
+@pytest.mark.parametrize(("path", "label"), [("", "Name begins with"), ("jobs", "Name contains")])
+def test_search_finds_a_job_by_any_part_of_its_name_in_any_letter_case(page, path, label):
+    page.goto(f"/ui/{path}")
+    page.get_by_label(label).fill("A1")
+    expect(page.locator(".jobs tbody a")).to_have_text(["cron/a1", "cron/a10", "cron/a11"])
 
 
 def test_overview_search_reports_that_jobs_could_not_be_searched(page):

@@ -232,7 +232,7 @@ def test_list_keeps_its_page_until_that_becomes_empty(page: Page, node: Nodes, c
     expect(page.locator("#rows tr")).to_have_count(1)
     node.post("unlock", token=last)
     expect(page.locator("#rows tr")).to_have_count(50)
-    page.goto("/ui/jobs?prefix=nothing")
+    page.goto("/ui/jobs?find=nothing")
     expect(page.get_by_text("No jobs match this search.")).to_be_visible()
     expect(page.get_by_text("No scheduled jobs were found.")).to_be_hidden()
 

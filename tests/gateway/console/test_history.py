@@ -51,6 +51,21 @@ def test_report_page_ranks_the_worst_blocker_first(page: Page, night: Night) -> 
     expect(details(page).get_by_role("heading").first).to_have_text(f"{CULPRIT} held {CULPRIT_LOCK} for 40 min")
 
 
+def test_links_that_lead_from_a_period_to_the_timeline_keep_that_period(page: Page) -> None:
+    for path, links in (
+        ("report?last=7d", ["#names th a"]),
+        ("report?last=7d", ["#holders a.name", "#timeline"]),
+        ("report?last=7d", ["#timeouts a.name", "#timeline"]),
+        ("?last=7d&owner=invoices", ["#past a"]),
+    ):
+        page.goto(f"/ui/{path}")
+        for link in links:
+            page.wait_for_load_state()
+            page.locator(link).first.click()
+        expect(page.get_by_role("heading", level=1)).to_have_text("Timeline")
+        expect(page.get_by_label("Period", exact=True)).to_have_value("7d")
+
+
 def test_overview_shows_exact_timeout_counts_if_only_refusals_were_not_recorded(page: Page, night: Night) -> None:
     page.goto("/")
     expect(page.locator("#coverage")).to_contain_text("turned away were not recorded")

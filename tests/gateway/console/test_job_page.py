@@ -2,13 +2,15 @@
 
 import base64
 import re
+import shlex
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from urllib.parse import quote
 
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, Route, expect
 
 from lockd.history.schedulers import SCHEDULER_AGENT
 from tests.gateway.console.browsing import ODD_NAMES, PHONE, PRESENTATION, Nodes, check, fill, lose_response, press, row
@@ -93,6 +95,7 @@ def test_page_of_an_overdue_job_says_so_and_removes_a_retired_one(page: Page, no
     expect(card).to_contain_text("This job has been overdue since")
     expect(card).to_contain_text("No host has started it since its last success.")
     press(page, "Remove the job…")
+    expect(page.get_by_role("dialog")).to_contain_text("lockd cron that still has it puts it back within a minute")
     press(page, "Remove")
     expect(page.locator("#notices")).to_contain_text("was removed from the scheduled jobs")
     expect(card).to_be_hidden()
@@ -135,7 +138,7 @@ def test_job_is_not_offered_for_removal_while_it_runs_or_is_paused(page: Page, n
     node.post("unlock", token=token, succeeded=True)
     client.pause_job(JOB, 3600, reason="disk swap")
     page.reload()
-    expect(card).to_contain_text("This job is paused until")
+    expect(card).to_contain_text("A paused job cannot be removed, because that would end its pause")
     expect(card.get_by_role("button", name="Remove the job…")).to_have_count(0)
 
 
@@ -240,6 +243,73 @@ def test_card_keeps_the_overlapping_run_that_was_not_cancelled(page: Page, node:
     expect(card.get_by_role("button", name="Cancel")).to_have_text(["Cancel the run…"])
     expect(card).to_contain_text("Run 1 has been running")
     expect(card.get_by_role("button", name="Remove the job…")).to_have_count(0)
+
+
+@PRESENTATION
+def test_pages_lead_with_the_oldest_of_many_overlapping_runs_and_count_the_others(page: Page, node: Nodes):
+    def age_first_run(route: Route) -> None:
+        found = route.fetch().json()
+        found["holders"][0]["acquiredMs"] = str(int(found["clockMs"]) - DAY_MS)
+        route.fulfill(json=found)
+
+    for key in range(1, 14):
+        start(node, str(key), overlap=True, schedule="* * * * *", dueInMs=1, allowanceMs=1)
+    page.route("**/v1/locks/*", age_first_run)
+    page.goto("/ui/")
+    expect(page.locator("#attention-jobs")).to_contain_text("13 runs going on, the oldest for 1 d")
+    page.unroute_all(behavior="ignoreErrors")
+    page.locator("#attention-jobs a").click()
+    card = page.get_by_role("region", name="Scheduled job")
+    expect(card.get_by_role("button", name="Cancel")).to_have_text([f"Cancel run {key}…" for key in range(1, 11)])
+    expect(card).to_contain_text("3 more runs are going on.")
+
+
+@PRESENTATION
+def test_lists_show_a_failure_or_cancellation_beside_a_state_that_matters_more(page: Page, node: Nodes, client: Any):
+    def expect_on_both_lists(badges: list[str]) -> None:
+        for path, line in ("", page.locator("#attention-jobs li")), ("jobs", row(page, JOB)):
+            page.goto(f"/ui/{path}")
+            expect(line.locator(".badge")).to_have_text(badges)
+            expect(line).to_contain_text("cancelled by ann: it hangs")
+            expect(page.locator(".summary").get_by_text("1 failed")).to_be_visible()
+
+    start(node, "04:00", schedule="* * * * *", dueInMs=1, allowanceMs=1)
+    client.cancel_run(JOB, "04:00", reason="it hangs", owner="ann")
+    expect_on_both_lists(["overdue", "failed"])
+    client.pause_job(JOB, 3600, reason="disk swap")
+    expect_on_both_lists(["paused", "failed"])
+
+
+@PRESENTATION
+def test_card_leads_with_the_command_that_repeats_a_run_until_the_job_is_retired(page: Page, node: Nodes, client: Any):
+    name = "ann's report; true"
+    start(node, "04:00", name=name, **DAILY)
+    client.cancel_run(name, "04:00", reason="it hangs")
+    page.goto(f"/ui/lock?name={quote(name)}")
+    card = page.locator("#failure")
+    assert shlex.split(card.locator(".command").inner_text()) == ["lockd", "cron", "CRONTAB", "--run", name]
+    expect(card).not_to_contain_text("admin")
+    client.forget_job(name)
+    page.reload()
+    expect(card).to_contain_text("The last run was cancelled")
+    expect(card).not_to_contain_text("lockd cron")
+
+    node.post("unlock", token=start(node, "04:00", **DAILY)["token"])
+    page.goto(f"/ui/lock?name={JOB}")
+    expect(card).to_contain_text(f"--run {JOB}")
+    expect(card.locator("button.main")).to_have_count(0)
+
+
+@PRESENTATION
+def test_skipped_run_has_no_attempt_on_its_card_or_in_the_table(page: Page, node: Nodes, client: Any):
+    declare(node, DAY_MS)
+    client.pause_job(JOB, 3600, reason="disk swap")
+    start(node, "04:00", **DAILY)
+    client.resume_job(JOB)
+    client.forget_job(JOB)
+    page.goto(f"/ui/lock?name={JOB}")
+    expect(page.locator("#runs [data-label=Attempts]")).to_have_text("0")
+    expect(page.locator("#failure")).to_contain_text(re.compile("Run 04:00 was skipped on .*, without an attempt"))
 
 
 @PRESENTATION

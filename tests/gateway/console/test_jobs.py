@@ -1,5 +1,7 @@
 """Tests the page of scheduled jobs, and the run records on a lock's page."""
 
+import re
+
 from playwright.sync_api import expect
 
 from tests.gateway.console.browsing import ODD_NAMES, PHONE, check, row
@@ -42,3 +44,30 @@ def test_jobs_page_and_run_records_say_why_an_attempt_failed(page, node):
     expect(row(page, "cron/sync")).to_contain_text("exit code 3")
     page.goto("/ui/lock?name=cron/sync")
     expect(page.locator("#runs tr")).to_contain_text("exit code 3")
+
+
+def test_jobs_page_shows_the_counts_and_durations_that_the_node_gives(page, node):
+    counts: dict[str, object] = {"mayHaveMissedMore": False}
+
+    def with_counts(route):
+        found = route.fetch().json()
+        for job in found["jobs"]:
+            job |= {"counts": job["counts"] | counts, "latestDurationMs": "40", "usualDurationMs": "125000"}
+        route.fulfill(json=found)
+
+    for key, succeeded in ("1", True), ("2", True), ("3", False):
+        attempt(node, "cron/counted", key, "cron@web1", succeeded=succeeded)
+    page.route("**/v1/periodic-jobs?*sinceMs=43200000", with_counts)
+    page.goto("/ui/jobs")
+    results = row(page, "cron/counted").locator("[data-label='Last 12 hours']")
+    expect(results).to_contain_text("2 succeeded, 1 failed")
+    expect(row(page, "cron/counted").locator("[data-label=Duration]")).to_have_text("40 msusually 2 min 5 s")
+    for changes, text in (
+        ({"skipped": 4, "missed": 5, "running": 1, "note": ""}, "4 skipped, 5 missed, 1 running"),
+        ({"mayHaveMissedMore": True, "note": ODD_NAMES[0]}, f"4 skipped, ≥ 5 missed, 1 runningsince .*{ODD_NAMES[0]}"),
+        ({"missed": 0, "note": ""}, "4 skipped, 1 running, may have missed some"),
+    ):
+        counts |= changes
+        page.reload()
+        expect(results).to_have_text(re.compile(f"^2 succeeded, 1 failed, {text}$".replace(" ", r"\s")))
+    page.unroute_all(behavior="ignoreErrors")

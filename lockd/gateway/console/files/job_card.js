@@ -3,7 +3,7 @@
 import { badge } from "./badges.js";
 import { buttonRow, facts, h, hint, said } from "./dom.js";
 import { button, may, node } from "./frame.js";
-import { lastSuccess, nextDue, scheduleOf } from "./job_list.js";
+import { durations, lastSuccess, nextDue, scheduleOf } from "./job_list.js";
 import { againButton, cancelButton, mayForget, pause, remove, resume, underCron, whenItRunsAgain } from "./run_actions.js";
 import { attemptsUsed, byWhom, canCancel, hasFailed, isUsedUp, runner, stateOf, whyFailed } from "./runs.js";
 import { briefMoment, count, duration, plural, zonedMoment } from "./times.js";
@@ -11,18 +11,24 @@ import { briefMoment, count, duration, plural, zonedMoment } from "./times.js";
 const headline = (...text) => h("p", {}, h("strong", {}, text));
 const withNote = ([text, note]) => [text, note && h("span", { class: "faint" }, ` (${note})`)];
 
-/** Returns the card of a job. `running` has its runs that hold the lock. */
-export function jobCard(job, running, done) {
+const WHY_NOT_REMOVABLE =
+  "A paused job cannot be removed, because that would end its pause and let it start again. " +
+  "To retire it, take it out of every crontab, resume it, and then remove it.";
+
+/** Returns the card of a job. `running` has its oldest runs that hold the lock, and `others` counts the rest. */
+export function jobCard(job, running, others, done) {
   const rows = [
     ["Schedule", scheduleOf(job)],
     ["Next due", !job.paused && withNote(nextDue(job))],
     ["Last success", withNote(lastSuccess(job))],
+    ["Latest duration", durations(job) && withNote(durations(job))],
   ];
   const label = (run) => (running.length > 1 ? ["Cancel run ", said(run.key), "…"] : undefined);
   const mayRemove = mayForget(job.lastAttempt) && !running.length && !job.paused;
   return [
     state(job),
     running.filter((run) => !run.succeeded).map((run) => h("p", {}, progress(run))),
+    others > 0 && h("p", {}, `${plural(others, "more run is", "more runs are")} going on. See the holders below.`),
     job.overdue && hint(advice(job, running)),
     h("dl", {}, facts(rows)),
     buttonRow(
@@ -31,6 +37,7 @@ export function jobCard(job, running, done) {
       may("ADMIN") && button(job.paused ? "Change the pause…" : "Pause…", () => pause(job, running, done)),
       mayRemove && button("Remove the job…", () => remove(job, done)),
     ),
+    job.paused && mayForget(job.lastAttempt) && hint(WHY_NOT_REMOVABLE),
   ];
 }
 
@@ -61,8 +68,8 @@ function advice({ lastAttempt }, running) {
   return `${what} Check its scheduler, or remove the job if it is retired.`;
 }
 
-/** Returns the card of a run that did not succeed. `job` is its scheduled job, if it has one. */
-export function failureCard(run, job, done) {
+/** Returns the card of a run that did not succeed. `job` is its scheduled job, and `output` what it has printed. */
+export function failureCard(run, job, output, done) {
   const when = briefMoment(Number(run.endedUnixMs) || run.beganUnixMs, true);
   const afresh = !run.schedule && [" ", h("code", {}, "lockd runs forget"), " starts the attempts afresh."];
   const titles = {
@@ -70,23 +77,32 @@ export function failureCard(run, job, done) {
     skipped: () => "The last run was skipped during a pause.",
     failed: () => `The last run failed${whyFailed(run) ? `: ${whyFailed(run)}` : ""}.`,
   };
+  const what =
+    stateOf(run) === "skipped"
+      ? ` was skipped on ${when}, without an attempt.`
+      : [`, attempt ${count(run.attempts)}, by `, runner(run), `, ended on ${when}.`];
+  const mayBeUnderCron = Boolean(job?.schedule);
+  const again = !run.isForgotten && againButton(run, done, run.cancelled || run.schedule ? "" : "main");
   return [
     headline(titles[stateOf(run)]()),
-    h("p", {}, "Run ", said(run.key), `, attempt ${count(run.attempts)}, by `, runner(run), `, ended on ${when}.`),
+    h("p", {}, "Run ", said(run.key), what),
+    output,
     run.isForgotten ? h("p", {}, badge("may run again"), " ", whenItRunsAgain(job)) : hint(outlook(run, job), afresh),
-    run.schedule && hint(underCron()),
-    !run.isForgotten &&
-      buttonRow(againButton(run, done, run.cancelled ? "" : "main"), canCancel(run) && cancelButton(run, done)),
+    mayBeUnderCron && h("p", { class: "advice" }, underCron(job)),
+    mayBeUnderCron && again && !canCancel(run) && hint("Under another scheduler, allow the run again, and then start its command."),
+    !run.isForgotten && buttonRow(again, canCancel(run) && cancelButton(run, done)),
   ].filter(Boolean);
 }
 
 function outlook(run, job) {
-  const never = "this run is not attempted again unless you allow it.";
+  // Whoever can start `lockd cron --run` can repeat the work of a run with a schedule, without being allowed to.
+  const never = (who = "you allow") =>
+    run.schedule ? "no host attempts this run again by itself." : `this run is not attempted again unless ${who} it.`;
   const isSkippedForGood = run.paused && !Number(run.periodMs);
-  if (run.cancelled) return "A cancellation is final, so this run is not attempted again unless an admin allows it.";
-  if (isSkippedForGood) return `${stateOf(run) === "failed" ? "A pause skipped its retry" : "It fell in a pause"}, so ${never}`;
-  if (run.isFinal && !run.paused) return `The failure is final, so ${never}`;
-  if (isUsedUp(run)) return `Its attempts are used up, so ${never}`;
+  if (run.cancelled) return `A cancellation is final, so ${never("an admin allows")}`;
+  if (isSkippedForGood) return `${stateOf(run) === "failed" ? "A pause skipped its retry" : "It fell in a pause"}, so ${never()}`;
+  if (run.isFinal && !run.paused) return `The failure is final, so ${never()}`;
+  if (isUsedUp(run)) return `Its attempts are used up, so ${never()}`;
   if (job?.paused) return "No host tries again while the job is paused.";
   if (!(run.maxAttempts > 0)) return "The next caller with this key tries again.";
   return `The next caller tries again. The run has ${plural(run.maxAttempts - attemptsUsed(run), "attempt", "attempts")} left.`;

@@ -1,68 +1,57 @@
-// The list of scheduled jobs. The overview's search shows its first rows, and the Jobs page all of them.
+// The rows of the list of scheduled jobs. The overview's search shows the first ones, and the Jobs page all of them.
 
-import { ask } from "./api.js";
-import { cell, h, said, tableRow } from "./dom.js";
+import { toneOf } from "./badges.js";
+import { cell, h, joined, said, tableRow } from "./dom.js";
 import { node } from "./frame.js";
 import { lockLink } from "./links.js";
-import { byWhom, failureNote, hasFailed, recordOf, runner, stateBadge, stateOf } from "./runs.js";
-import { briefMoment, count, duration, zonedMoment } from "./times.js";
-
-const JOBS_PER_CALL = 1000;
-
-/** Returns the prefixes to list. A user who is restricted to prefixes has to list each of them. */
-function visibleParts(prefix) {
-  if (!node.prefixes.length || node.prefixes.some((each) => prefix.startsWith(each))) return [prefix];
-  return node.prefixes.filter((each) => each.startsWith(prefix));
-}
-
-const worstFirst = (jobs) =>
-  [...jobs].sort((one, other) => other.overdue - one.overdue || other.failed - one.failed || other.paused - one.paused);
-
-/** Loads about `most` of the jobs whose names begin with a prefix, and puts the overdue, failed and paused ones first. */
-export async function loadJobs(prefix, most, signal) {
-  const jobs = new Map();
-  const limit = Math.min(most, JOBS_PER_CALL);
-  for (const part of visibleParts(prefix)) {
-    let after = "";
-    do {
-      if (jobs.size >= most) {
-        // The API sorts by name, so it may not have reached the jobs that the overview names.
-        const named = node.diagnosis.jobs?.examples ?? [];
-        const missed = named.filter(({ name }) => name.startsWith(prefix) && !jobs.has(name));
-        return { jobs: worstFirst([...missed, ...jobs.values()]), isCut: true };
-      }
-      const page = await ask("GET", "periodic-jobs", { query: { prefix: part, after, limit }, signal });
-      for (const job of page.jobs) jobs.set(job.name, job);
-      after = page.next;
-    } while (after);
-  }
-  return { jobs: worstFirst(jobs.values()), isCut: false };
-}
-
-/** Marks the jobs whose failed run has no record any more, and so may run again. */
-export async function markForgotten(jobs, signal) {
-  const failed = jobs.filter((job) => hasFailed(job.lastAttempt));
-  await Promise.all(failed.map(async (job) => (job.isForgotten = !(await recordOf(job.lastAttempt, signal)))));
-}
+import { byWhom, jobBadges, runner, stateOf, whyJobFailed } from "./runs.js";
+import { briefMoment, count, duration, preciseDuration, zonedMoment } from "./times.js";
 
 const note = (...text) => h("small", {}, text);
 
 function status(job) {
   const { overdueUnixMs, pause, lastAttempt } = job;
-  const notes = {
-    paused: () => [note(`until ${zonedMoment(pause.untilUnixMs)}`), note(byWhom(pause))],
-    overdue: () => [note(`since ${briefMoment(overdueUnixMs)}`), failureNote(lastAttempt)],
-    failed: () => (stateOf(lastAttempt) === "running" ? note("running again") : failureNote(lastAttempt)),
-  };
-  return [stateBadge(job), notes[stateOf(job)]?.() ?? failureNote(lastAttempt)];
+  const notes = (...texts) => texts.filter(Boolean).map((text) => note(text));
+  const [state, failed] = jobBadges(job);
+  return [
+    state,
+    job.paused && notes(`until ${zonedMoment(pause.untilUnixMs)}`, byWhom(pause)),
+    job.overdue && notes(`since ${briefMoment(overdueUnixMs)}`),
+    failed && [" ", failed],
+    notes(whyJobFailed(job), job.failed && stateOf(lastAttempt) === "running" && "running again"),
+    job.mayRunAgain && note("may run again"),
+  ];
 }
 
 const VERBS = { running: "is running", stopping: "is stopping", cancelled: "was cancelled", unknown: "began" };
 
 function attempt(run) {
   if (stateOf(run) === "not yet run") return "none yet";
-  const when = !run.succeeded && `, ${briefMoment(run.beganUnixMs)}`;
-  return [runner(run), note(`attempt ${count(run.attempts)} ${VERBS[stateOf(run)] ?? stateOf(run)}`, when)];
+  if (stateOf(run) === "skipped") return ["none", note(`the run was skipped, ${briefMoment(run.beganUnixMs)}`)];
+  const when = !run.succeeded && note(`began ${briefMoment(run.beganUnixMs)}`);
+  return [runner(run), note(`attempt ${count(run.attempts)} ${VERBS[stateOf(run)] ?? stateOf(run)}`), when];
+}
+
+const RESULTS = ["succeeded", "failed", "skipped", "missed", "running"];
+
+/** Says what became of a job's recent runs, as the node has counted them. */
+function results(counts) {
+  if (!counts) return "not known";
+  const figure = (result) => {
+    const text = `${result === "missed" && counts.mayHaveMissedMore ? "≥\u00a0" : ""}${count(counts[result])}\u00a0${result}`;
+    return h("span", { class: toneOf(result) === "bad" && "bad" }, text);
+  };
+  const figures = RESULTS.filter((result) => counts[result] > 0).map(figure);
+  if (counts.mayHaveMissedMore && !counts.missed) figures.push("may have missed some");
+  const none = counts.note ? "none counted" : "no runs";
+  const since = h("summary", {}, `since ${briefMoment(counts.sinceUnixMs)}`);
+  return [figures.length ? joined(figures) : none, counts.note && h("details", { class: "small faint" }, since, counts.note)];
+}
+
+/** Says how long a job's latest attempt took, and how long it usually takes. Returns null if that is not known. */
+export function durations({ latestDurationMs, usualDurationMs }) {
+  if (!(latestDurationMs > 0)) return null;
+  return [preciseDuration(latestDurationMs), usualDurationMs > 0 && `usually ${preciseDuration(usualDurationMs)}`];
 }
 
 // The key of a period is its start. Only that of a short period, such as 2026-03-29T10:00Z/1h, has a time zone.
@@ -94,7 +83,9 @@ const withNote = ([text, more]) => [text, more && note(more)];
 
 export const jobRow = (job) =>
   tableRow({ key: job.name }, [lockLink(job.name), note(scheduleOf(job))], [
-    cell("Status", status(job), job.isForgotten && note("may run again")),
+    cell("Status", status(job)),
+    cell("Last 12 hours", results(job.counts)),
+    cell("Duration", durations(job) && withNote(durations(job))),
     cell("Next due", job.paused ? "after the pause" : withNote(nextDue(job))),
     cell("Last success", withNote(lastSuccess(job))),
     cell("Last attempt", attempt(job.lastAttempt)),

@@ -11,6 +11,7 @@ import { button, isMine, live, may } from "./frame.js";
 import { recorded, showHistory } from "./history.js";
 import { lockLink, pageUrl } from "./links.js";
 import { isFreeze, modeOf, nameOf, slotRanges } from "./modes.js";
+import { chosen } from "./period.js";
 import { cancelButton } from "./run_actions.js";
 import { runsOnCard, showRuns } from "./run_records.js";
 import { semaphoreOf, slotMap } from "./slots.js";
@@ -320,7 +321,7 @@ function waiterRow(waiter) {
 
 document.title = `${name} · lockd`;
 put(byId("name"), said(name));
-byId("timeline").href = pageUrl("timeline", { name });
+byId("timeline").href = pageUrl("timeline", { name, ...chosen() });
 const reload = live(load, show, POLL_MS);
 const reloadHistory = showHistory(name);
 const reloadRuns = showRuns(name);

@@ -26,15 +26,16 @@ export async function loadLocks(wanted, limit, after) {
   return { ...found, wanted, latest: history?.entries[0] };
 }
 
-export function showLocks({ rows, wanted, latest }) {
+/** Shows a page of the list. If the page has a `period`, its link to the timeline keeps that. */
+export function showLocks({ rows, wanted, latest }, period) {
   const isSearched = ["prefix", "owner", "mode", "session", "awaited"].some((name) => wanted[name]);
   const lines = rows.map((row) => (row.locks > 1 ? groupRow(row, wanted) : lockRow(row)));
   showTable(lines, isSearched ? "No held locks match this search." : "No locks are held.");
-  put(byId("past"), pastLinks(wanted, latest, rows));
+  put(byId("past"), pastLinks(wanted, latest, rows, period));
 }
 
 /** Returns links to the past of what was searched for, since the list has only the locks that are in use now. */
-function pastLinks({ prefix, owner }, latest, rows) {
+function pastLinks({ prefix, owner }, latest, rows, period) {
   const lines = [];
   if (latest) {
     const when = Number(latest.beganUnixMs) ? ` on ${briefMoment(latest.beganUnixMs)}` : "";
@@ -46,7 +47,7 @@ function pastLinks({ prefix, owner }, latest, rows) {
   if (owner || prefix) {
     const text = owner ? ["Past holds and waits of ", said(owner)] : ["Past holds and waits under ", said(prefix)];
     const owners = WHOLE_LABEL.test(owner) ? onlyOwner(owner) : { owner };
-    lines.push(h("a", { href: pageUrl("timeline", { by: owner && "owner", ...owners, prefix }) }, text));
+    lines.push(h("a", { href: pageUrl("timeline", { by: owner && "owner", ...owners, prefix, ...period }) }, text));
   }
   return listItems(lines);
 }

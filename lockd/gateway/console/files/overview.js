@@ -8,12 +8,13 @@ import { hasAllWaits, lengthOf, showCoverage, unknownIn } from "./coverage.js";
 import { byId, h, joined, put, said, showItems } from "./dom.js";
 import { searchForm } from "./forms.js";
 import { live, may, node } from "./frame.js";
-import { jobRow, loadJobs, markForgotten } from "./job_list.js";
+import { jobRow } from "./job_list.js";
+import { JobList } from "./job_search.js";
 import { lockLink, pageUrl } from "./links.js";
 import { findLocks, loadLocks, showLocks, summary } from "./lock_list.js";
 import { isFreeze } from "./modes.js";
 import { periodPicker } from "./period.js";
-import { byWhom, stateBadge, stateOf, whyFailed } from "./runs.js";
+import { jobBadges, runningHolds, stateOf, whyJobFailed } from "./runs.js";
 import { timelineOf, timelineOfRefusals } from "./spans.js";
 import { briefMoment, clock, count, duration, plural, preciseDuration } from "./times.js";
 
@@ -21,7 +22,6 @@ const ROWS = 10;
 const LINES = 3;
 const PAST_EVERY_MS = 60_000;
 const JOBS_EVERY_MS = 10_000;
-const JOBS_SEARCHED = 250;
 const USUAL_HOURS = 12;
 const MINUTE_MS = 60_000;
 
@@ -33,11 +33,11 @@ const wanted = searchForm(byId("search"), () => {
 });
 
 const loadPresent = () =>
-  Promise.all([loadLocks(wanted(), ROWS), findLocks({ awaited: true, sort: "waiters" }, LINES)]);
+  Promise.all([loadLocks(wanted(), ROWS), findLocks({ awaited: true, sort: "waiters" }, LINES), loadAttention()]);
 
-function showPresent([locks, awaited]) {
-  showAttention(node.diagnosis.jobs);
-  showLocks(locks);
+function showPresent([locks, awaited, attention]) {
+  showAttention(attention);
+  showLocks(locks, period.chosen());
   put(byId("summary"), summary());
   const all = h("a", { href: pageUrl("locks", locks.wanted) }, `See all ${count(locks.totalLocks)} locks`);
   put(byId("more"), locks.next && all);
@@ -62,7 +62,13 @@ function waitLine({ name, waitersCount, holder, holdersCount, awaitedSinceMs }) 
 
 // -- scheduled jobs
 
-/** Shows the diagnosis's summary of jobs. */
+/** Returns the diagnosis's summary of jobs, with the runs that each of its examples has going on. */
+async function loadAttention() {
+  const { jobs } = node.diagnosis;
+  const withRuns = async (job) => ({ ...job, running: await runningHolds(job.name) });
+  return { ...jobs, examples: await Promise.all(jobs.examples.map(withRuns)) };
+}
+
 function showAttention({ overdue, failed, examples }) {
   byId("attention").hidden = !examples.length;
   put(byId("attention-counts"), tally(overdue, "overdue"), tally(failed, "failed"));
@@ -73,37 +79,53 @@ function showAttention({ overdue, failed, examples }) {
 }
 
 function attentionLine(job) {
-  const { name, overdue, overdueUnixMs, failed, lastAttempt } = job;
-  const what = {
-    "not yet run": () => "not yet run",
-    running: () => `running${failed ? " again" : ""} for ${duration(node.unixMs - lastAttempt.beganUnixMs)}`,
-    stopping: () => ["cancelled ", byWhom(lastAttempt.cancelled)],
-    cancelled: () => ["cancelled ", byWhom(lastAttempt.cancelled)],
-    failed: () => whyFailed(lastAttempt) ?? (stateOf(job) !== "failed" && "failed"),
-  };
-  const when = overdue ? `since ${briefMoment(overdueUnixMs)}` : briefMoment(lastAttempt.beganUnixMs);
-  const details = [when, what[stateOf(lastAttempt)]?.()].filter(Boolean);
-  return line(name, lockLink(name), joined(details, " · "), stateBadge(job));
+  const { name, overdue, overdueUnixMs, lastAttempt } = job;
+  const details = [
+    overdue ? `since ${briefMoment(overdueUnixMs)}` : briefMoment((job.lastFailure ?? lastAttempt).beganUnixMs),
+    stateOf(lastAttempt) === "not yet run" && "not yet run",
+    whyJobFailed(job),
+    progress(job),
+  ];
+  return line(name, lockLink(name), joined(details.filter(Boolean), " · "), h("span", { class: "stacked" }, jobBadges(job)));
 }
 
-/** Searches the jobs by name. Unlike the search of locks, this needs a leader, so an error is shown in its place. */
+/** Says for how long a job has been running. If its runs overlap, the oldest is the one that hangs. */
+function progress({ failed, lastAttempt, running: { holds, total } }) {
+  if (!holds.length) return null;
+  const age = duration(clock() - Number(holds[0].acquiredMs));
+  if (total > 1) return `${count(total)} runs going on, the oldest for ${age}`;
+  const isLast = holds[0].key === lastAttempt.key;
+  return isLast && lastAttempt.cancelled ? "stopping" : `running${failed && isLast ? " again" : ""} for ${age}`;
+}
+
+/** Searches the jobs by name. Unlike the search of locks, this needs a leader, so an error is shown in its place.
+ *
+ *  Most searches here are for locks. So of a long list, only the first jobs that begin with the text are read.
+ */
 async function findJobs(signal) {
-  const { prefix } = wanted();
+  const text = wanted().prefix;
+  if (!text) return { rows: [] };
   try {
-    const found = prefix ? await loadJobs(prefix, JOBS_SEARCHED, signal) : { jobs: [] };
-    await markForgotten(found.jobs.slice(0, ROWS), signal);
-    return { prefix, ...found };
+    let list = new JobList();
+    await list.update(signal);
+    const isCut = !list.isComplete;
+    if (isCut) {
+      list = new JobList(text);
+      await list.update(signal);
+    }
+    const jobs = list.matching(text);
+    return { text, isCut, total: jobs.length, rows: await list.load(jobs.slice(0, ROWS), signal) };
   } catch (problem) {
-    if (problem instanceof Problem && problem.status !== 401) return { jobs: [], problem };
+    if (problem instanceof Problem && problem.status !== 401) return { rows: [], problem };
     throw problem;
   }
 }
 
-function showJobs({ prefix, jobs, isCut, problem }) {
-  byId("found-jobs").hidden = !jobs.length && !problem;
-  showItems("jobs-rows", jobs.slice(0, ROWS).map(jobRow), "jobs-table");
-  const all = isCut ? `See more of over ${count(JOBS_SEARCHED)} jobs` : `See all ${count(jobs.length)} jobs`;
-  const more = jobs.length > ROWS && h("a", { href: pageUrl("jobs", { prefix }) }, all);
+function showJobs({ text, rows, total, isCut, problem }) {
+  byId("found-jobs").hidden = !rows.length && !isCut && !problem;
+  showItems("jobs-rows", rows.map(jobRow), "jobs-table");
+  const all = isCut ? ["See all jobs whose names contain ", said(text)] : `See all ${count(total)} jobs`;
+  const more = (isCut || total > ROWS) && h("a", { href: pageUrl("jobs", { find: text }) }, all);
   put(byId("jobs-more"), problem ? `The jobs could not be searched. ${problem.message}` : more);
 }
 

@@ -29,6 +29,13 @@ function mistakeIn(from, until) {
   return from > 0 && until > from && until - from <= LONGEST_MS ? "" : "“Until” must be after “From”, by at most 31 days.";
 }
 
+/** Returns the period in the address, or null if the user has not chosen one. */
+export function chosen() {
+  const [from, until] = ["from", "until"].map((name) => Math.round(Number(fromAddress(name))));
+  if (from > 0 && until > from && until < LATEST_MS) return { from, until };
+  return RECENT.has(fromAddress("last")) ? { last: fromAddress("last") } : null;
+}
+
 /** Returns a period as parameters of an API call. Throws a Problem if it cannot be shown. */
 export function queryOf({ last, from, until }) {
   if (last) return { durationMs: RECENT.get(last)[1] };
@@ -44,13 +51,6 @@ export function periodPicker(standard, changed) {
 
   const automatic = h("option", { value: "automatic" }, "Fit to the records");
   let suggested = null;
-
-  /** Returns the period in the address, or null if the user has not chosen one. */
-  function chosen() {
-    const [from, until] = ["from", "until"].map((name) => Math.round(Number(fromAddress(name))));
-    if (from > 0 && until > from && until < LATEST_MS) return { from, until };
-    return RECENT.has(fromAddress("last")) ? { last: fromAddress("last") } : null;
-  }
 
   /** Returns the period as fields of an address, for links to other pages. */
   const fields = () => chosen() ?? suggested ?? { last: standard };

@@ -103,7 +103,7 @@ const heldFor = (hold) => hold && [preciseDuration(hold.durationMs), hold.endedU
 function holderRow({ owner, causedWaitMs, holds, worst }, top) {
   return tableRow({ key: owner }, [ownerLink(owner, period.fields()), inHolds(holds)], [
     ranked("Others waited", causedWaitMs, top.causedWaitMs),
-    cell("Worst hold", lockLink(worst.name), worst.tree && " (tree)", reasonOf(worst)),
+    cell("Worst hold", lockLink(worst.name, period.fields()), worst.tree && " (tree)", reasonOf(worst)),
     cell("Held for", heldFor(worst)),
     cell("From", began(worst)),
   ]);
@@ -114,7 +114,7 @@ function refusalRow(row, top) {
   const owner = holder ? ownerLink(holder.owner, period.fields()) : "no known holder";
   return tableRow({}, [owner, inHolds(holds)], [
     ranked("Attempts", row.attempts, top.attempts, count),
-    cell("Lock", lockLink(row.name), row.tree && " (tree)", reasonOf(holder)),
+    cell("Lock", lockLink(row.name, period.fields()), row.tree && " (tree)", reasonOf(holder)),
     cell("Held for", heldFor(holder)),
     cell("When", h("a", { href: timelineOfRefusals(row) }, timesOfRefusals(row))),
   ]);
@@ -148,7 +148,7 @@ function spanRow(span) {
       ? [said(span.by || "someone"), span.why && [": ", said(span.why)]]
       : span.reason && said(span.reason);
   return tableRow({}, ownerLink(span.owner, period.fields()), [
-    cell("Lock", lockLink(span.name)),
+    cell("Lock", lockLink(span.name, period.fields())),
     cell(span.end === "EVENT_BROKEN" ? "Broken by" : "Reason", why || null),
     cell(span.kind === "SPAN_WAIT" ? "Waited" : "Held for", preciseDuration(span.durationMs)),
     cell("From", began(span)),

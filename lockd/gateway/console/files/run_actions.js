@@ -14,10 +14,13 @@ export const whenItRunsAgain = (job) =>
     ? `The job is paused until ${zonedMoment(job.pause.untilUnixMs)}, so callers are still skipped. Resume it first.`
     : "The next caller with this key runs the work, as attempt 1.";
 
-/** Says how to repeat a run with a schedule. That scheduler does not come back to a time that it is done with. */
-export const underCron = () => [
-  ["If ", h("code", {}, "lockd cron"), " runs this job, start it again with "],
-  [h("code", {}, "lockd cron CRONTAB --run NAME"), "."],
+const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+
+/** Says how to run a job with a schedule again. `lockd cron` does not come back to a time that it is done with. */
+export const underCron = ({ name, paused }) => [
+  ["If ", h("code", {}, "lockd cron"), " runs this job, start it again on one of its hosts, as the job's user"],
+  paused ? ". This ignores the pause: " : ": ",
+  h("code", { class: "command" }, "lockd cron CRONTAB --run ", said(shellWord(name))),
 ];
 
 /** Returns a paragraph that is filled with what `load` finds out, because the page behind a dialog may be old. */
@@ -67,7 +70,7 @@ function cancel(run, done) {
       "p",
       {},
       run.held && [said(run.owner || "Its holder"), " is told to stop. "],
-      "No host attempts this run again, unless an admin allows it. Other runs, such as the next scheduled one, go ahead.",
+      "No host attempts this run again by itself. Other runs, such as the next scheduled one, go ahead.",
     ),
     run.held && lookedUp(() => runsBehind(run), "It is not known whether another run is waiting to start."),
     run.held && stopField(),
@@ -98,10 +101,13 @@ function cancel(run, done) {
 }
 
 function forget(run, done) {
+  async function whatFollows() {
+    const job = await jobOf(run.name);
+    return [whenItRunsAgain(job), Boolean(job?.schedule) && [" ", underCron(job)]];
+  }
   const fields = [
     h("p", {}, "This forgets the run's record, and starts nothing by itself."),
-    lookedUp(async () => whenItRunsAgain(await jobOf(run.name))),
-    Boolean(run.schedule) && h("p", {}, underCron()),
+    lookedUp(whatFollows),
     Boolean(run.cancelled) && nameField(), // The history says who has undone a cancellation.
   ];
   dialog(["Allow ", said(run.key), " to run again?"], fields, "Allow", async ({ owner }) => {
@@ -166,7 +172,13 @@ export function resume(job, done) {
 export function remove({ name }, done) {
   const text = [
     h("p", {}, "Do this if the job is retired. It is then no longer listed, or reported as overdue or failed."),
-    h("p", {}, "This stops no scheduler, and keeps the run records. It is listed again if it is run or loaded again."),
+    h("p", {}, "Its run records stay, but any output that is kept for it is deleted."),
+    h(
+      "p",
+      {},
+      ["This stops no scheduler, so take the job out of every crontab first. A running ", h("code", {}, "lockd cron")],
+      " that still has it puts it back within a minute, and any other scheduler does at the job's next run.",
+    ),
   ];
   async function act() {
     const { forgotten, run } = await ask("DELETE", "runs", { query: { name, job: true } });

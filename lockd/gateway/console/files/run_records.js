@@ -1,12 +1,13 @@
 // The runs of a lock: its scheduled job, its latest failure, which work has succeeded, and who did it.
 
-import { Problem, ask, get } from "./api.js";
+import { Problem, ask } from "./api.js";
 import { actionsCell, byId, cell, h, put, said, showItems } from "./dom.js";
 import { inWords, pager } from "./forms.js";
 import { live } from "./frame.js";
 import { failureCard, jobCard } from "./job_card.js";
+import { earlierFailureCard, loadFailure, outputOf } from "./job_output.js";
 import { againButton, cancelButton } from "./run_actions.js";
-import { canCancel, failureNote, hasFailed, jobOf, recordOf, runner, stateBadge, stateOf } from "./runs.js";
+import { canCancel, failureNote, hasFailed, jobOf, recordOf, runner, runningHolds, stateBadge, stateOf } from "./runs.js";
 import { briefMoment, clock, count, duration, preciseDuration } from "./times.js";
 
 const ROWS = 10;
@@ -15,21 +16,23 @@ const EVERY_MS = 10_000;
 /** The runs that the job's card last showed as holding the lock. */
 export let runsOnCard = [];
 
-/** Returns the job of a name, its runs that hold the lock, and its last attempt if that has failed. */
+/** Returns the job of a name, its runs that hold the lock, its latest failure, and its last attempt if that has failed. */
 async function loadLatest(name, signal) {
   const job = await jobOf(name, signal);
   const last = job?.lastAttempt ?? (await ask("GET", "runs", { query: { name, limit: 1 }, signal })).runs[0];
-  const running = job ? await loadRunning(job, signal) : [];
-  if (!last || !hasFailed(last)) return { job, running };
+  const found = job && { job, ...(await loadRunning(job, signal)), latestFailure: await loadFailure(job, signal) };
+  if (!last || !hasFailed(last)) return found;
   const record = await recordOf(last, signal); // The last attempt of a job outlasts its record.
-  return { job, running, failure: record?.token === last.token ? record : { ...last, isForgotten: !record } };
+  return { ...found, failure: record?.token === last.token ? record : { ...last, isForgotten: !record } };
 }
 
-/** Returns the oldest runs of a job that hold its lock. If they overlap, the last attempt need not be among them. */
+/** Returns the oldest runs of a job that hold its lock, since one of those is the one that hangs, and counts the rest. */
 async function loadRunning({ name, lastAttempt }, signal) {
-  const others = (await get(name, ROWS)).holders.filter(({ key, tree }) => key && !tree && key !== lastAttempt.key);
-  const records = await Promise.all(others.map((holder) => recordOf(holder, signal)));
-  return [...records, lastAttempt].filter((run) => run?.held);
+  const { holds, total } = await runningHolds(name);
+  const others = total - holds.length;
+  const records = await Promise.all(holds.filter(({ key }) => key !== lastAttempt.key).map((hold) => recordOf(hold, signal)));
+  if (!others || records.length < holds.length) records.push(lastAttempt);
+  return { running: records.filter((run) => run?.held).sort((one, other) => one.token - other.token), others };
 }
 
 /** Keeps the page's job, its failure and its table of run records up to date, and returns a function that reloads them. */
@@ -47,14 +50,19 @@ export function showRuns(name) {
     }
   }
 
-  function show({ runs, next, job, running = [], failure, error }) {
+  function show({ runs, next, job, running = [], others, failure, latestFailure, error }) {
     runsOnCard = running;
     byId("job").hidden = !job;
     byId("job").classList.toggle("attention", Boolean(job?.overdue || job?.paused));
     byId("job").classList.toggle("paused", Boolean(job?.paused));
-    put(byId("job"), job && jobCard(job, running, reload));
+    put(byId("job"), job && jobCard(job, running, others, reload));
+    const isLatest = Boolean(failure) && failure.token === latestFailure?.run?.token;
     byId("failure").hidden = !failure;
-    put(byId("failure"), failure && failureCard(failure, job, reload));
+    put(byId("failure"), failure && failureCard(failure, job, isLatest && outputOf(latestFailure), reload));
+    const earlier = !isLatest && latestFailure;
+    byId("earlier").hidden = !earlier;
+    byId("earlier").classList.toggle("attention", Boolean(job?.failed));
+    put(byId("earlier"), earlier && earlierFailureCard(job, earlier));
     byId("runs-part").hidden = !runs.length && !error && !pages.cursor();
     byId("runs-error").textContent = error ? `The run records are not available. ${error}` : "";
     const lines = runs.map((run) => line(run, reload));

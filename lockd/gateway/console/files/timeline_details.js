@@ -6,6 +6,7 @@ import { buttonRow, byId, facts, gauge, h, hint, put, said } from "./dom.js";
 import { button } from "./frame.js";
 import { lockLink } from "./links.js";
 import { modeOf } from "./modes.js";
+import { chosen } from "./period.js";
 import { extent, isWait, outcome, timelineOf } from "./spans.js";
 import { briefMoment, count, fromUntil, plural, preciseDuration } from "./times.js";
 
@@ -23,8 +24,8 @@ export function detailsPanel({ closed, zoom, blamed }) {
   function describe(span) {
     const { from, until } = extent(span);
     const what = isWait(span)
-      ? [` waited ${preciseDuration(span.durationMs)} for `, lockLink(span.name)]
-      : [" held ", lockLink(span.name), ` for ${preciseDuration(span.durationMs)}`];
+      ? [` waited ${preciseDuration(span.durationMs)} for `, lockLink(span.name, chosen())]
+      : [" held ", lockLink(span.name, chosen()), ` for ${preciseDuration(span.durationMs)}`];
     put(byId("details-title"), who(span), what);
     const others = span.otherNames > 0 && `, with ${plural(span.otherNames, "other lock", "other locks")}`;
     const list = facts([
@@ -49,7 +50,7 @@ export function detailsPanel({ closed, zoom, blamed }) {
     panel.hidden = false;
     blamed([]);
     if (span.end) describe(span);
-    else put(byId("details-title"), who(span), " waited for ", lockLink(span.name));
+    else put(byId("details-title"), who(span), " waited for ", lockLink(span.name, chosen()));
     byId("blockers-part").hidden = !isWait(span);
     if (!isWait(span)) return;
     put(byId("blockers"), hint("Looking it up…"));

@@ -7,7 +7,7 @@ const TONES = {
   good: ["succeeded", "done", "up"],
   active: ["running", "frozen"],
   waits: ["waiting", "retrying", "paused", "stopping", "asked", "asked to release", "nearly used up", "behind", "warn"],
-  bad: ["failed", "overdue", "told to stop", "used up", "blocked", "unreachable", "ignored", "error"],
+  bad: ["failed", "missed", "overdue", "told to stop", "used up", "blocked", "unreachable", "ignored", "error"],
 };
 
 /** Returns the CSS class that gives a state its colour, or "" if the state is neutral. */

@@ -8,7 +8,9 @@ export function pageUrl(page, fields = {}) {
   return query.size ? `${page}?${query}` : page;
 }
 
-export const lockLink = (name) => h("a", { href: pageUrl("lock", { name }), class: "name" }, said(name));
+/** Returns a link to a lock's page. `period` has the URL fields of the period that its timeline is to show. */
+export const lockLink = (name, period) =>
+  h("a", { href: pageUrl("lock", { name, ...period }), class: "name" }, said(name));
 
 /** Returns the fields of the timeline's address that select exactly one owner. The field `owner` matches substrings. */
 export const onlyOwner = (label) => (label ? { label } : { unnamed: "on" });
