@@ -194,3 +194,14 @@ def test_idle_holders_stay_spread_over_the_nodes_while_links_are_slow() -> None:
         assert len(client.opened) <= 2
         nodes.add(client.node)
     assert len(nodes) > 1
+
+
+def test_short_lease_survives_a_node_that_answers_pings_but_commits_nothing() -> None:
+    client = Client()
+    client.hold(6)
+    client.sent.clear()
+    client.partitioned = {"a:1"}
+    while not client.sent:
+        client.run(0.01)
+    client.run(1.3)
+    assert [node for node, _ in client.sent] == ["a:1", "b:1"]

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.raft.peer_messages import PeerStatus
-from lockd.raft.round_trips import SAMPLES, RoundTrips
+from lockd.raft.round_trips import SAMPLES, UNHEARD_MIN, RoundTrips
 from lockd.raft.ticker import TICK_S, Ticker
 from tests.raft.cluster import HOP_S, Cluster
 
@@ -82,3 +82,32 @@ def test_time_in_which_an_event_loop_is_blocked_does_not_count_as_the_network(ne
             tick_after(blocked_s)  # A loop runs its overdue timers before it reads its sockets.
             receiver.note(1, timestamps)
     assert one.seconds[1] == pytest.approx(network_s, abs=5 * TICK_S)
+
+
+@pytest.mark.slow
+def test_follower_knows_when_the_leader_does_not_hear_it():
+    cluster = Cluster()
+    leader, (mute, other) = cluster.leader, cluster.followers
+    cluster.run(2)
+    cluster.taps.append(lambda source, target, sent: None if (source, target) == (mute.id, leader.id) else sent.content)
+    cluster.run(UNHEARD_MIN + 1.1)
+    assert mute.replica.reaches_leader
+    assert [each.replica.is_unheard for each in (leader, mute, other)] == [False, True, False]
+    cluster.taps.clear()
+    cluster.run(2.1)
+    assert not mute.replica.is_unheard
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("leader_s", "follower_s", "hop_s"), [(3, 0, HOP_S), (0, 3, HOP_S), (3, 3, HOP_S), (0, 0, 1)])
+def test_slow_disks_and_links_do_not_make_a_follower_unheard(leader_s, follower_s, hop_s):
+    cluster = Cluster()
+    leader, followers = cluster.leader, cluster.followers
+    cluster.hop_s = lambda *_: hop_s
+    leader.disk.write_s = leader_s
+    for member in followers:
+        member.disk.write_s = follower_s
+    for number in range(100):
+        cluster.acquire(number, leader)
+        cluster.run(0.3)
+        assert not any(member.replica.is_unheard for member in followers)

@@ -13,11 +13,13 @@ def staleness_of(replica: ReplicaApi) -> pb.Staleness:
 
 
 def stall_of(replica: ReplicaApi) -> Refused | None:
-    """Returns an error if other nodes may be applying entries that this node does not see, and otherwise None."""
+    """Returns an error if this node cannot commit or may be missing entries, and otherwise None."""
     if not replica.others:
         return None
     if replica.write_overdue_s > STALLED_S:
         return Refused(Reason.NO_ANSWER, "a disk write on this node has stalled; watch on another node")
     if not replica.reaches_leader and replica.news_age_ms > 1000 * STALLED_S:
         return Refused(Reason.NO_LEADER, "this node cannot reach a leader; watch on another node")
+    if replica.is_unheard:
+        return Refused(Reason.NO_LEADER, "this node's messages do not reach the leader; watch on another node")
     return None
