@@ -163,7 +163,7 @@ async def test_broken_lock_with_a_ttl_looks_like_someone_elses_to_its_holder():
         await start_break(node, "k")
         checks = [("EVAL", f"return {GET} == ARGV[1]", 1, "k", "v"), script("extend_if_positive", "k", "v", 0)]
         for command in *checks, *WAYS_TO_RELEASE, *WAYS_TO_EXTEND:
-            assert int(await redis("GET", "k")) < 0  # Caches can deserialize a number.
+            assert int(await redis("GET", "k")) == 1 - 2**31  # Caches can deserialize it, and kill() finds no group.
             assert await redis(*command) in (0, None), command
         assert 0 < await redis("TTL", "k") <= 600
         assert not (await node.lock("k")).acquired
