@@ -24,8 +24,10 @@ GRACE_S = 10.0
 pytestmark = [pytest.mark.slow, on_each_loop]
 
 
-async def app(_scope: Any, _receive: Any, _send: Any) -> None:
-    """An ASGI application that these tests never call."""
+async def app(_scope: Any, _receive: Any, send: Any) -> None:
+    """Refuses every request without reading its body."""
+    await send({"type": "http.response.start", "status": 401, "headers": [(b"content-length", b"0")]})
+    await send({"type": "http.response.body"})
 
 
 @asynccontextmanager
@@ -67,6 +69,37 @@ def test_connection_without_a_request_loses_its_slot_at_the_deadline(loop, tmp_p
             with await connect(server, client_tls) as client:
                 with suppress(OSError):  # The deadline may have passed already.
                     client.sendall(sent)
+                await async_eventually(lambda: server.count_connections() == (0, 0), GRACE_S)
+
+    run_on(loop, scenario())
+
+
+async def send_body_after_refusal(server: WebServer, client: socket.socket, body: bytes, idle_s: int) -> None:
+    """Announces a body of two bytes, and sends `body` after the response. Only then does `idle_s` apply."""
+    client.sendall(b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n")
+    assert (await asyncio.to_thread(client.recv, 4096)).startswith(b"HTTP/1.1 401")
+    [connection] = server._server.server_state.connections
+    assert isinstance(connection, web_server._Protocol)
+    connection.timeout_keep_alive = idle_s
+    client.sendall(body)
+
+
+def test_connection_is_idle_once_the_body_of_a_refused_request_has_arrived(loop):
+    async def scenario() -> None:
+        async with serving(None) as server:
+            with await connect(server, None) as client:
+                await send_body_after_refusal(server, client, b"{}", idle_s=3600)
+                await async_eventually(lambda: server.count_connections() == (1, 0), GRACE_S)
+
+    run_on(loop, scenario())
+
+
+@pytest.mark.parametrize("body", [b"{", b"{}"], ids=["half", "whole"])
+def test_connection_that_is_silent_after_the_body_of_a_refused_request_loses_its_slot(loop, body):
+    async def scenario() -> None:
+        async with serving(None) as server:
+            with await connect(server, None) as client:
+                await send_body_after_refusal(server, client, body, idle_s=0)
                 await async_eventually(lambda: server.count_connections() == (0, 0), GRACE_S)
 
     run_on(loop, scenario())
