@@ -33,17 +33,19 @@ def safe_tail(
     is_cut: bool,
     has_succeeded: bool = False,
     epilogue: str = "",
+    interruption: re.Pattern[str] | None = None,
 ) -> str:
     """Returns the last `size_max` bytes of an output, with no part of a password at either end.
 
     `passwords` are known to be secret wherever they occur. `is_cut` says that the command had not finished writing.
     If it had, and it `has_succeeded`, its last line is whole even without a line end. `epilogue` is what another
-    process has written after it.
+    process has written after it, and `interruption` matches where that process has written into an unfinished line.
 
     The caller must apply mask_text(), but the result is never cut inside a password that this recognizes.
     """
     size = len((text + epilogue).encode())
-    text = mask_known(text, passwords, is_cut=is_cut)
+    parts = interruption.split(text) if interruption and is_cut else [text]
+    text = "".join(mask_known(part, passwords, is_cut=is_cut) for part in parts)
     if is_cut or not has_succeeded:
         text = mask_unfinished(text, is_cut=is_cut)
     if epilogue:

@@ -5,15 +5,16 @@ That happens in the background, once the run has released its lock and its resul
 
 import asyncio
 import os
+import re
 import socket
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from lockd.cron import host
 from lockd.cron.connection import Connection, describe_error
 from lockd.cron.crontab import CrontabJob
 from lockd.cron.log import Log
-from lockd.known_secrets import in_environment, in_urls
+from lockd.known_secrets import in_environment, in_urls, in_variables
 from lockd.machine.constants import OUTPUT_BYTES_MAX
 from lockd.output_tails import OUTPUT_MAX, safe_tail, was_killed
 from lockd.passwords import mask_text
@@ -22,6 +23,11 @@ from lockd_client._rpc import runs
 
 FINISH_S = 10.0
 """A scheduler that is about to exit waits at most this long for the cluster to take the last outputs."""
+
+_ASSIGNMENT = re.compile(r"""\b(?=(\w+)=(?:'([^']*)'|"([^"]*)"|([^\s;&|()'"]*)))""")
+"""Matches each `NAME=value` in a command, also within another's value or a quoted script."""
+_INTERRUPTION = re.compile(r"(?<=[^\n])(?=lockd: )")
+"""Matches where a message of `lockd run` continues a line that the job has not finished."""
 
 
 class Failure(NamedTuple):
@@ -51,7 +57,7 @@ class OutputKeeper:
         """Returns the passwords and tokens of the scheduler and of a job, as they are now."""
         own = self._connection.environment
         jobs = own | host.variables_of(job)
-        return {*in_environment(own), *in_environment(jobs), *in_urls(job.command, job.input)}
+        return {*in_environment(own), *in_environment(jobs), *in_urls(job.command, job.input), *in_line(job.command)}
 
     def keep(self, failure: Failure, secrets: Collection[str]) -> None:
         """Starts to send a failure's output."""
@@ -87,13 +93,19 @@ class OutputKeeper:
         self._log.say(f"warning: could not keep the output of {failure.key}: {why}", failure.name)
 
 
+def in_line(command: str) -> Iterator[str]:
+    """Yields the values that a command gives to secret variables itself, as in `API_TOKEN=… ./sync`."""
+    for name, *value in _ASSIGNMENT.findall(command):
+        yield from in_variables({name: "".join(value)})
+
+
 def safe_text(output: bytes, status: int, secrets: Collection[str]) -> str:
     """Returns as much of the end of a failed run's output as the cluster keeps. It is masked before it is cut."""
     is_cut = was_killed(status) or status == os.EX_TEMPFAIL  # The job was stopped, because it has lost its lock.
     text = output.decode(errors="replace")
     end = _start_of_last_messages(text) if is_cut else len(text)
-    text = mask_text(safe_tail(text[:end], OUTPUT_MAX, secrets, is_cut=is_cut, epilogue=text[end:]))
-    return text.encode()[-OUTPUT_BYTES_MAX:].decode(errors="ignore")
+    tail = safe_tail(text[:end], OUTPUT_MAX, secrets, is_cut=is_cut, epilogue=text[end:], interruption=_INTERRUPTION)
+    return mask_text(tail).encode()[-OUTPUT_BYTES_MAX:].decode(errors="ignore")
 
 
 def _start_of_last_messages(text: str) -> int:

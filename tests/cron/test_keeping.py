@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from lockd.cron import keeping
-from lockd.cron.keeping import Failure, OutputKeeper, safe_text
+from lockd.cron.keeping import Failure, OutputKeeper, in_line, safe_text
 from lockd.machine.constants import OUTPUT_BYTES_MAX
 from lockd.machine.versions import OUTPUTS
 from lockd.output_tails import COLLECTED_MAX
@@ -159,14 +159,15 @@ def test_run_by_hand_masks_the_secrets_of_the_scheduler_the_crontab_and_the_comm
     token.write_text("Z" * 40)
     hosts.environment |= {"API_TOKEN": "Zscheduler", "LOCKD_RUN_KEY": f"{KEY}/manual-"}
     hosts.crontab.write_text(
-        "PGPASSWORD=Zcrontab\n# lockd: a\n0 4 * * * : mysql://ada:Zcommand@db/shop; "
-        f"echo $API_TOKEN $PGPASSWORD Zcommand $(cat token) $LOCKD_RUN_KEY; echo {'Y' * 40} | tee token; exit 3\n"
+        "PGPASSWORD=Zcrontab\n# lockd: a\n0 4 * * * : mysql://ada:Zcommand@db/shop; DB_PASS=Zline; "
+        f"echo $API_TOKEN $PGPASSWORD$DB_PASS Zcommand $(cat token) $LOCKD_RUN_KEY; "
+        f"echo {'Y' * 40} | tee token; exit 3\n"
     )
     hosts.reach()
     by_hand = hosts.start("--run", "a", "--keep-output", "--token-file", str(token), is_awaited=False)
     assert by_hand.process.wait(TIMEOUT_S) == 3
     output = lockd_client.kept_output("a")
-    assert output.text == f"*** *** *** *** {output.key}\n***\n"
+    assert output.text == f"*** ****** *** *** {output.key}\n***\n"
 
 
 @slow
@@ -186,3 +187,22 @@ def test_refusal_is_logged_and_changes_no_result(tmp_path):
     assert by_hand.lines[-2].startswith(f"a: failed {record.key} after ")
     assert by_hand.lines[-1].startswith(f"a: warning: could not keep the output of {record.key}: ")
     assert "older lockd" in by_hand.lines[-1]
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("API_TOKEN=abcdef123456 ./sync", {"abcdef123456"}),
+        ("export PGPASSWORD='two words'; psql", {"two words"}),
+        ("""bash -c 'MODE=full PGPASSWORD="hunter2" pg_dump|gzip'""", {"hunter2"}),
+        ("SCRIPT='API_TOKEN=abcdef123456 ./sync' ./wrapper", {"abcdef123456"}),
+        ("MODE=incremental MAX_TOKENS=4096 PGPASSWORD= ./sync", set()),
+    ],
+)
+def test_secret_variables_that_a_command_sets_itself_are_found(command, expected):
+    assert set(in_line(command)) == expected
+
+
+def test_half_written_secret_does_not_show_if_the_job_prints_more_while_it_is_stopped():
+    output = b"token Zsecrlockd: sending SIGTERM to sync\ncleaning up\n"
+    assert safe_text(output, TIMED_OUT, {"Zsecret-token"}) == "token lockd: sending SIGTERM to sync\ncleaning up\n"
