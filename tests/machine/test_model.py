@@ -19,7 +19,7 @@ from tests.machine.comparison_variants import (
     ComparisonWithSchedules,
     ComparisonWithStops,
 )
-from tests.support.tiers import REPETITION, mostly_slow
+from tests.support.tiers import REPETITION, mostly_long, mostly_slow
 
 LONG_RUNS, STEPS_EACH = settings().max_examples // 2, 100
 STEPS = (
@@ -84,8 +84,10 @@ def test_state_machine_matches_the_reference_model_with_cancelled_runs_and_pause
         comparison.check()
 
 
-@pytest.mark.parametrize("seed", mostly_slow(range(LONG_RUNS // 2), quick_every=10))
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", mostly_long(range(LONG_RUNS // 2), in_gate=3))
 def test_state_machine_matches_the_reference_model_with_declared_jobs(seed):
+    """The comparison with kept output has these commands too, but seldom under version 14."""
     chance = random.Random(seed)
     comparison = ComparisonWithDeclarations(chance.choice)
     comparison.begin()

@@ -13,6 +13,7 @@ from lockd_client._schedules.cron import checked_cron
 from tests.server.run_counts.nights import DAY, HOUR, MINUTE, Night, unix
 
 pytestmark = pytest.mark.slow
+MORE_NIGHTS = pytest.mark.long("compares the counts of runs on more kinds of schedule")
 
 CHANGES = [
     ("Europe/Berlin", unix("2026-03-29 01:00")),
@@ -108,11 +109,13 @@ def test_counts_are_exact_if_the_schedule_names_its_zone(place, cron, night):
     check_exact(*play(place, cron, **night, names_zone=True))
 
 
+@MORE_NIGHTS
 @given(st.sampled_from(CHANGES + QUIET), st.sampled_from(STEADY), NIGHTS)
 def test_counts_are_exact_in_an_unknown_zone_if_the_clocks_make_no_difference(place, cron, night):
     check_exact(*play(place, cron, **night))
 
 
+@MORE_NIGHTS
 @given(st.sampled_from(QUIET), st.sampled_from(FIXED + OTHERS), NIGHTS)
 def test_counts_in_an_unknown_zone_are_exact_or_say_that_they_are_a_minimum(place, cron, night):
     check_exact_or_minimum(*play(place, cron, **night))
@@ -123,6 +126,7 @@ def test_counts_across_a_change_of_unknown_clocks_are_exact_or_say_that_they_are
     check_exact_or_minimum(*play(place, cron, **night, runs_at_ends=True))
 
 
+@MORE_NIGHTS
 @given(st.sampled_from(CHANGES + QUIET), st.sampled_from(STEADY + FIXED + OTHERS), NIGHTS)
 def test_job_that_has_always_run_has_missed_nothing(place, cron, night):
     counts, _ = play(place, cron, **night | {"results": ["succeeded"], "pause": None})
